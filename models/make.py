@@ -11,7 +11,7 @@ import os
 # One thread adds up in one order, so that two runs give the same bytes. To be set before numpy loads.
 os.environ["OPENBLAS_NUM_THREADS"] = os.environ["OMP_NUM_THREADS"] = "1"
 
-from recipes import plain, samples, surface, talk, tasks, vibration  # noqa: E402
+from recipes import plain, samples, spell, surface, talk, tasks, vibration  # noqa: E402
 from recipes.check import check  # noqa: E402
 from recipes.places import SERVED, TESTED, model_file, write  # noqa: E402
 
@@ -27,6 +27,7 @@ def main():
 
 def make():
     write(model_file(SERVED, "add"), plain.add())
+    write(model_file(TESTED, "add-offset"), plain.add_offset())
     write(model_file(TESTED, "divide"), plain.divide())
     write(model_file(TESTED, "slow-add"), plain.slow_add())
     write(model_file(TESTED, "slow-add-twice"), plain.slow_add(2))
@@ -38,10 +39,13 @@ def make():
     write(model_file(TESTED, "accumulate"), plain.accumulate())
     write(TESTED / "accumulate/model.toml", plain.ACCUMULATE_SETTINGS)
     write(model_file(TESTED, "broken"), plain.broken())
+    write(model_file(TESTED, "marks"), plain.marks())
+    write(TESTED / "marks/model.toml", plain.MARKS_SETTINGS)
     write(model_file(TESTED, "mlp"), plain.mlp())
     write(model_file(SERVED, vibration.NAME), vibration.make())
     write(model_file(SERVED, surface.NAME), surface.make())
     talk.make()
+    spell.make()
     tasks.make()
     samples.make()
 

@@ -12,7 +12,8 @@ from typing import Any
 
 LICENCE = re.compile(r"(licen[sc]es?|copying|notice|copyright|unlicense)([-_. ].*)?", re.IGNORECASE)
 SOURCES = {".c", ".h", ".html", ".json", ".py", ".rs", ".sh", ".toml"}
-# For the few crates that name this licence and bring no text.
+# For the few crates that name a licence and bring no text: that of Apache is this project's own.
+APACHE = pathlib.Path(__file__).parents[1] / "LICENSE"
 MIT = """\
 Copyright (c) {authors}
 
@@ -62,6 +63,8 @@ def licences(crate: Crate) -> list[str]:
     found = [file for file in files if LICENCE.fullmatch(file.name) and file.suffix not in SOURCES and file.is_file()]
     if found:
         return [file.read_text(errors="replace").strip() for file in found]
+    if crate["license"] == "Apache-2.0":
+        return [APACHE.read_text().strip()]
     if "MIT" not in crate["license"]:
         sys.exit(f"error: {crate['name']} has no text of its licence, {crate['license']}: add it to {__file__}")
     return [MIT.format(authors=", ".join(crate["authors"]) or f"the authors of {crate['name']}")]

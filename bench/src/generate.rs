@@ -1,7 +1,8 @@
 //! Texts by a language model, beside other servers with the same weights and threads.
 //!
 //! All are asked by OpenAI's completions, without streaming, for texts of a fixed length. What counts are tokens per second
-//! of all callers together; for a long prompt with one token behind it, prompts per second.
+//! of all callers together; for a long prompt with one token behind it, prompts per second. Then, how long a text that is being
+//! written stands still when a prompt joins that nearly fills the context.
 
 use std::{
     net::SocketAddr,
@@ -13,7 +14,11 @@ use anyhow::{Context as _, bail};
 use hdrhistogram::Histogram;
 use lineside_lab::Http;
 use serde_json::{Value, json};
-use tokio::task::JoinSet;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    task::JoinSet,
+};
 
 use crate::{
     compare::{Measured, Ratio, Round, null_pair, pairs, print, print_head, print_machine},
@@ -28,6 +33,13 @@ const MODEL: &str = "smollm2";
 /// How long the model may take to load.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
+/// Tokens of the prompt that joins a running text, and longest time that the text may stand still for it.
+const JOINING: u64 = 2000;
+const GAP_MAX: Duration = Duration::from_millis(300);
+
+/// Tokens of the text that it joins: more than are written meanwhile.
+const JOINED: u32 = 1000;
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Pairs of rounds per case; the medians are printed
@@ -36,6 +48,9 @@ pub(crate) struct Args {
     /// Texts of each caller in one round
     #[arg(long, default_value_t = 2)]
     pub(crate) texts: usize,
+    /// Only the cases whose names begin so: `4`, `prompt`, `gap`
+    #[arg(long)]
+    pub(crate) only: Option<String>,
     /// The `lineside` binary [default: beside this one]
     #[arg(long)]
     pub(crate) lineside: Option<PathBuf>,
@@ -84,8 +99,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         std::thread::sleep(Duration::from_millis(200));
     }
     print_head();
+    let wanted = |name: &str| args.only.as_ref().is_none_or(|only| name.starts_with(only.as_str()));
     let mut ratios: Vec<Ratio> = Vec::new();
-    for case in CASES {
+    for case in CASES.into_iter().filter(|case| wanted(case.name)) {
         let load = |name: &str, to: SocketAddr, pids: Vec<u32>| Load {
             name: name.to_owned(),
             to,
@@ -104,10 +120,73 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         ratios.push(null_pair(case.name, &mut ours, args.pairs)?);
         ratios.last().into_iter().for_each(print);
     }
+    let mut servers = vec![("lineside", up.http())];
+    for peer in &args.peer {
+        let (name, address) = peer.split_once('=').context("--peer is NAME=ADDRESS")?;
+        servers.push((name, address.parse()?));
+    }
+    for (name, to) in servers.into_iter().filter(|_| wanted("gap")) {
+        let gap = runtime.block_on(gap(to, args.pairs))?;
+        println!(
+            "longest gap of a text while {JOINING} tokens join, {name}: {gap:?}, wanted at most {GAP_MAX:?}"
+        );
+    }
     if let Some(path) = &args.json {
         std::fs::write(path, serde_json::to_vec_pretty(&ratios)?)?;
     }
     Ok(())
+}
+
+/// The longest time without a token in a running text while a long prompt joins: the median of some tries.
+async fn gap(to: SocketAddr, tries: usize) -> anyhow::Result<Duration> {
+    /// Words whose tokens are counted.
+    const SAMPLE: usize = 200;
+    let tokens = ask(to, &prompt(0, SAMPLE), 1).await?["usage"]["prompt_tokens"].as_u64();
+    let tokens = tokens.context("the answer does not say how many tokens the prompt has")?;
+    let words = usize::try_from(SAMPLE as u64 * JOINING / tokens.max(1))?;
+    let mut gaps = Vec::new();
+    for number in 0..tries {
+        gaps.push(one_gap(to, 2 * number, words).await?);
+    }
+    gaps.sort();
+    Ok(gaps[gaps.len() / 2])
+}
+
+async fn one_gap(to: SocketAddr, number: usize, words: usize) -> anyhow::Result<Duration> {
+    let asked = json!({
+        "model": MODEL, "prompt": prompt(number, 20), "max_tokens": JOINED, "temperature": 0.0, "stream": true,
+    });
+    let asked = asked.to_string();
+    let head = format!(
+        "POST /v1/completions HTTP/1.1\r\nHost: {to}\r\nContent-Type: application/json\r\nConnection: close\r\n\
+         Content-Length: {}\r\n\r\n",
+        asked.len()
+    );
+    let mut stream = TcpStream::connect(to).await?;
+    stream.write_all((head + &asked).as_bytes()).await?;
+    let mut piece = vec![0; 64 << 10];
+    // The head of the answer, and the first tokens.
+    for _ in 0..5 {
+        if stream.read(&mut piece).await? == 0 {
+            bail!("no text began");
+        }
+    }
+    let long = prompt(number + 1, words);
+    let mut joining = std::pin::pin!(text(to, &long, 1));
+    let mut last = now();
+    let mut longest = Duration::ZERO;
+    loop {
+        tokio::select! {
+            read = stream.read(&mut piece) => {
+                if read? == 0 {
+                    bail!("the text ended before the long prompt was read");
+                }
+                longest = longest.max(last.elapsed());
+                last = now();
+            }
+            joined = &mut joining => return joined.map(|_| longest.max(last.elapsed())),
+        }
+    }
 }
 
 /// Some callers of one server.
@@ -173,12 +252,16 @@ fn prompt(number: usize, words: usize) -> String {
 
 /// Has one text written, and gives its tokens.
 async fn text(to: SocketAddr, prompt: &str, max_tokens: u32) -> anyhow::Result<u64> {
+    let answer = ask(to, prompt, max_tokens).await?;
+    answer["usage"]["completion_tokens"].as_u64().context("the answer does not say how many tokens it has")
+}
+
+async fn ask(to: SocketAddr, prompt: &str, max_tokens: u32) -> anyhow::Result<Value> {
     let body = json!({"model": MODEL, "prompt": prompt, "max_tokens": max_tokens, "temperature": 0.0});
     let headers = [("content-type", "application/json")];
     let answer = Http::new(to).post("/v1/completions", &headers, body.to_string().as_bytes()).await?;
     if answer.status != 200 {
         bail!("{}: {}", answer.status, answer.text());
     }
-    let answer: Value = answer.json();
-    answer["usage"]["completion_tokens"].as_u64().context("the answer does not say how many tokens it has")
+    Ok(answer.json())
 }

@@ -4,8 +4,11 @@
 //! cargo run --profile dist -p lineside-bench -- table      all targets and what is reached, out of the next three
 //! cargo run --profile dist -p lineside-bench -- rpc        one hop to a node, beside gRPC (tonic, mutual TLS) and bare UDP
 //! cargo run --profile dist -p lineside-bench -- gateway    HTTP through a gateway, beside nginx
+//! cargo run --profile dist -p lineside-bench -- forms      one request by HTTP/1.1, HTTP/2 and gRPC, in JSON and binary
 //! cargo run --profile dist -p lineside-bench -- engine     models through a gateway and a node, beside ONNX Runtime alone
 //! cargo run --profile dist -p lineside-bench -- generate   texts by a language model, beside other servers
+//! cargo run --profile dist -p lineside-bench -- jobs       requests that are taken for later, beside a log file
+//! cargo run --profile dist -p lineside-bench -- copies     calls while a node copies a model, beside calls without
 //! cargo run --profile dist -p lineside-bench -- failover   what a lost server costs callers, beside nginx
 //! cargo run --profile dist -p lineside-bench -- json       reading a tensor from JSON, beside serde_json
 //! cargo run --profile dist -p lineside-bench -- start      cold start, forming a cluster, memory
@@ -18,12 +21,15 @@
 
 mod children;
 mod compare;
+mod copies;
 mod cpu;
 mod engine;
 mod failover;
+mod forms;
 mod gateway;
 mod generate;
 mod identities;
+mod jobs;
 mod json;
 mod member;
 mod rpc;
@@ -49,10 +55,16 @@ enum What {
     Rpc(rpc::Args),
     /// HTTP through a gateway and a node, beside nginx in front of an echo over mutual TLS
     Gateway(gateway::Args),
+    /// One request by HTTP/1.1, HTTP/2 and gRPC, in JSON and binary
+    Forms(forms::Args),
     /// Models through a gateway and a node, beside ONNX Runtime alone
     Engine(engine::Args),
     /// Texts by a language model, beside other servers
     Generate(generate::Args),
+    /// Requests that are taken for later, beside a log file
+    Jobs(jobs::Args),
+    /// Calls while a node copies a model, beside calls without
+    Copies(copies::Args),
     /// What a lost server costs callers, beside nginx; needs root
     Failover(failover::Args),
     /// Reading a tensor from JSON, beside serde_json
@@ -73,8 +85,11 @@ fn main() -> ExitCode {
         What::Table(args) => table::run(&args),
         What::Rpc(args) => rpc::run(&args),
         What::Gateway(args) => gateway::run(&args),
+        What::Forms(args) => forms::run(&args),
         What::Engine(args) => engine::run(&args),
         What::Generate(args) => generate::run(&args),
+        What::Jobs(args) => jobs::run(&args),
+        What::Copies(args) => copies::run(&args),
         What::Failover(args) => failover::run(&args),
         What::Json(args) => json::run(&args),
         What::Start(args) => start::run(&args),

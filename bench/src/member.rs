@@ -3,6 +3,7 @@
 use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
+    process::Command,
     time::{Duration, Instant},
 };
 
@@ -48,7 +49,11 @@ impl Member {
 
     /// Starts a member with its identity below `data`, and waits until it says where it is.
     pub(crate) fn start(binary: &Path, data: &Path, arguments: &[&str]) -> anyhow::Result<Self> {
-        let mut command = command(binary);
+        Self::start_by(command(binary), data, arguments)
+    }
+
+    /// The same by a command that ends with the binary.
+    pub(crate) fn start_by(mut command: Command, data: &Path, arguments: &[&str]) -> anyhow::Result<Self> {
         command.args(arguments).args(["--listen", "127.0.0.1:0", "--data-dir"]).arg(data);
         let process = Process::start(arguments[0], command, data, &data.join("log"));
         let mut process = process.context("cannot start lineside")?;

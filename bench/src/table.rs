@@ -33,12 +33,24 @@ pub(crate) struct Args {
     /// The ONNX Runtime library [default: searched for, see `lineside runtime show`]
     #[arg(long)]
     onnxruntime: Option<PathBuf>,
-    /// Another server of a case, as of `engine`
+    /// Only this part; all of them take a quarter of an hour. Can be given several times
+    #[arg(long, value_enum)]
+    only: Vec<Part>,
+    /// Another server of a case, as of `engine`; `bench/peers/run table` starts some
     #[arg(long, value_name = "CASE=ADDRESS")]
     peer: Vec<String>,
     /// Write everything that was measured to this file, as JSON
     #[arg(long)]
     json: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Part {
+    Rpc,
+    Gateway,
+    Engine,
+    /// What a cluster with nothing to do sends, and small requests beside a large one
+    Rest,
 }
 
 /// What one system is to be beside another.
@@ -106,38 +118,51 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         None => lineside_node::runtime::find(None)?.path,
     };
     let binary = member::binary(args.lineside.clone())?;
-    let mut ratios =
-        rpc::measure(&rpc::Args { pairs: args.pairs, round_ms: 400, callers: None, json: None })?;
-    ratios.extend(gateway::measure(&gateway::Args {
-        pairs: args.pairs,
-        round_s: 2,
-        sustain_s: 10,
-        shards: 2,
-        lineside: Some(binary.clone()),
-        onnxruntime: Some(library.clone()),
-        json: None,
-    })?);
-    let models = engine::Args {
-        pairs: args.pairs,
-        round_s: 2,
-        lineside: Some(binary.clone()),
-        beside: None,
-        onnxruntime: library.clone(),
-        peer: args.peer.clone(),
-        json: None,
-    };
-    let environment = ort::init_from(&library)?.build()?;
-    ratios.extend(engine::measure_all(&models, &binary, &environment)?);
-    let datagrams = idle_datagrams(&binary, &library)?;
-    let p99 = small_beside_large_json(&binary, &library)?;
+    let wanted = |part| args.only.is_empty() || args.only.contains(&part);
+    let mut ratios = Vec::new();
+    if wanted(Part::Rpc) {
+        let rpc = rpc::Args { pairs: args.pairs, round_ms: 400, callers: None, json: None };
+        ratios.extend(rpc::measure(&rpc)?);
+    }
+    if wanted(Part::Gateway) {
+        ratios.extend(gateway::measure(&gateway::Args {
+            pairs: args.pairs,
+            instructions: false,
+            round_s: 2,
+            sustain_s: 10,
+            shards: 2,
+            lineside: Some(binary.clone()),
+            onnxruntime: Some(library.clone()),
+            json: None,
+        })?);
+    }
+    if wanted(Part::Engine) {
+        let models = engine::Args {
+            pairs: args.pairs,
+            round_s: 2,
+            lineside: Some(binary.clone()),
+            beside: None,
+            onnxruntime: library.clone(),
+            peer: args.peer.clone(),
+            json: None,
+        };
+        let environment = ort::init_from(&library)?.build()?;
+        ratios.extend(engine::measure_all(&models, &binary, &environment)?);
+    }
 
     println!("\n| case | of / to | requests/s, wanted | measured | CPU, wanted | measured | |");
     println!("|---|---|---|---|---|---|---|");
     TARGETS.iter().for_each(|target| print(target, &ratios));
-    println!(
-        "\ndatagrams per second of an idle member, {IDLE_MEMBERS} members: {datagrams}, wanted at most {DATAGRAMS_MAX}"
-    );
-    println!("p99 of small requests beside a JSON body of 60 MB: {p99:?}, wanted below {SMALL_P99_MAX:?}");
+    if wanted(Part::Rest) {
+        let datagrams = idle_datagrams(&binary, &library)?;
+        println!(
+            "\ndatagrams per second of an idle member, {IDLE_MEMBERS} members: {datagrams}, wanted at most {DATAGRAMS_MAX}"
+        );
+        let p99 = small_beside_large_json(&binary, &library)?;
+        println!(
+            "p99 of small requests beside a JSON body of 60 MB: {p99:?}, wanted below {SMALL_P99_MAX:?}"
+        );
+    }
     if let Some(path) = &args.json {
         fs::write(path, serde_json::to_vec_pretty(&ratios)?)?;
     }

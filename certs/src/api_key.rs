@@ -11,6 +11,7 @@ use std::{fmt, str::FromStr};
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use lineside_wire::ApiKey;
+use rand::RngExt as _;
 use zeroize::Zeroizing;
 
 use crate::x509::sha256;
@@ -45,6 +46,12 @@ pub struct InvalidApiKey;
 pub struct InvalidApiKeyId(String);
 
 impl WholeApiKey {
+    /// A new key, which nobody knows yet.
+    #[must_use]
+    pub fn random() -> Self {
+        Self { id: ApiKeyId(rand::rng().random()), secret: Zeroizing::new(rand::rng().random()) }
+    }
+
     /// Its public part.
     #[must_use]
     pub const fn id(&self) -> ApiKeyId {

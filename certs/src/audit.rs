@@ -11,7 +11,7 @@ use std::{
     time::SystemTime,
 };
 
-use lineside_wire::{NodeId, Role};
+use lineside_wire::{ContentHash, ModelName, ModelVersion, NodeId, Role};
 use serde::Serialize;
 use x509_parser::time::ASN1Time;
 
@@ -46,6 +46,9 @@ pub(crate) enum Event {
     RotationFinished,
     PassphraseSet,
     PassphraseRemoved,
+    ModelSigned,
+    /// Somebody brought a model into the cluster, by way of the member whose log this is.
+    ModelBrought,
     /// What a second holder of the key published was taken over.
     TrustMerged,
     /// The lines just before this one tell of something that could not be written: it did not happen.
@@ -74,6 +77,14 @@ pub(crate) struct Line {
     pub(crate) replaces: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) generation: Option<u32>,
+    /// The name of a model, and its version where it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) model: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<String>,
+    /// The hash that names its files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) contents: Option<String>,
     /// When it ends, in seconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ends: Option<u64>,
@@ -105,6 +116,9 @@ impl Line {
             serial: None,
             replaces: None,
             generation: None,
+            model: None,
+            version: None,
+            contents: None,
             ends: None,
             from: None,
             reason: None,
@@ -125,6 +139,27 @@ struct DatedLine<'a> {
     at: String,
     #[serde(flatten)]
     line: &'a Line,
+}
+
+/// Writes down that a model came into the cluster by way of this member, and who brought it. `directory` is the member's
+/// own: only one member has the authority's log.
+///
+/// # Errors
+/// The disk takes nothing.
+pub fn note_model(
+    directory: &Path,
+    (name, version, contents): (&ModelName, ModelVersion, ContentHash),
+    by: &str,
+    now: SystemTime,
+) -> io::Result<()> {
+    let line = Line {
+        model: Some(name.to_string()),
+        version: Some(version.to_string()),
+        contents: Some(contents.to_string()),
+        from: Some(by.to_owned()),
+        ..Line::new(Event::ModelBrought)
+    };
+    append(directory, &[line], now)
 }
 
 /// Appends lines to the diary in `directory`, and waits until they are on the disk.

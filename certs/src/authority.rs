@@ -15,6 +15,7 @@ mod error;
 mod files;
 mod keys;
 mod kinds;
+mod models;
 mod publish;
 mod refusals;
 mod registry;
@@ -37,9 +38,9 @@ use zeroize::Zeroizing;
 
 pub use error::{AuthorityError, JoinRefusal, RenewRefusal};
 pub use kinds::{
-    API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, ApiKeyOrder, ApiKeyRow,
-    ApiKeyState, Issued, IssuedRow, JoinCertificates, Lifetimes, Revoke, Rotation, Subject, TOKEN_LIFETIME,
-    TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState,
+    API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, API_KEY_PUSH, ApiKeyOrder,
+    ApiKeyRow, ApiKeyState, Issued, IssuedRow, JoinCertificates, Lifetimes, Revoke, Rotation, Subject,
+    TOKEN_LIFETIME, TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState,
 };
 
 use crate::{

@@ -112,11 +112,12 @@ mod x509;
 pub use lineside_disk as disk;
 
 pub use api_key::{API_KEY_MARK, ApiKeyId, InvalidApiKey, InvalidApiKeyId, WholeApiKey};
+pub use audit::note_model;
 pub use authority::{
-    API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, ApiKeyOrder, ApiKeyRow,
-    ApiKeyState, Authority, AuthorityError, Issued, IssuedRow, JoinCertificates, JoinRefusal, Lifetimes,
-    NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject, TOKEN_LIFETIME, TOKEN_LIFETIME_MAX, TokenOrder,
-    TokenRow, TokenState,
+    API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, API_KEY_PUSH, ApiKeyOrder,
+    ApiKeyRow, ApiKeyState, Authority, AuthorityError, Issued, IssuedRow, JoinCertificates, JoinRefusal,
+    Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject, TOKEN_LIFETIME, TOKEN_LIFETIME_MAX,
+    TokenOrder, TokenRow, TokenState,
 };
 pub use clock::{CLOCK_SLACK, Clock};
 pub use credentials::Credentials;
@@ -135,7 +136,8 @@ pub use request::{
 pub use show::CertificateSummary;
 pub use tls::{
     Joining, PresentedAuthority, TlsError, client_config, client_config_by, join_client_config,
-    join_server_name, provider, server_config, server_config_by, web_client_verifier, web_provider,
+    join_server_name, outside_client_config, provider, server_config, server_config_by, system_roots,
+    web_client_verifier, web_provider,
 };
 pub use token::{
     InvalidToken, InvalidTokenId, JOIN_EXPORTER_LABEL, TOKEN_ADDRESSES_MAX, TOKEN_BYTES_MAX, TOKEN_PORT,

@@ -22,6 +22,14 @@ pub const TABLE: &[(&str, &[Role])] = &[
     // A gateway passes on what a caller with that right asked for; `lineside up` is a gateway whose role is node.
     (method::MODELS_LOAD, &[Node, Gateway, Admin]),
     (method::MODELS_UNLOAD, &[Node, Gateway, Admin]),
+    // What is in a model is its owner's: nobody gets the files but those that run them, and who looks after them.
+    (method::MODELS_MANIFEST, &[Node, Admin]),
+    (method::MODELS_PIECES, &[Node, Admin]),
+    (method::MODELS_PIECE, &[Node, Admin]),
+    (method::MODELS_OFFER, &[Node, Gateway, Admin]),
+    (method::MODELS_PUT, &[Node, Gateway, Admin]),
+    (method::MODELS_REMOVE, &[Node, Gateway, Admin]),
+    (method::MODELS_ROLLOUT, &[Node, Gateway, Admin]),
     (method::JOBS_SUBMIT, EVERYBODY),
     (method::JOBS_GET, EVERYBODY),
     (method::JOBS_LIST, EVERYBODY),
@@ -30,14 +38,18 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::JOBS_WATCH, EVERYBODY),
     // It says for whom: only a gateway is believed that.
     (method::JOBS_FORWARD, &[Node, Gateway]),
+    // The servers that keep copies of jobs serve members alone.
+    (method::JOBS_ENGINE_CONNECT, &[Node, Gateway]),
     (method::MEMBER_STATE, &[Node, Gateway, Admin]),
     // Beside admins only the member itself, by a command on its own machine: checked where it is served.
     (method::MEMBER_DRAIN, &[Node, Gateway, Admin]),
     (method::MEMBER_CORDON, &[Node, Gateway, Admin]),
     (method::MEMBER_UNDRAIN, &[Node, Gateway, Admin]),
+    (method::MEMBER_SETTINGS, &[Node, Gateway, Admin]),
     (method::CLUSTER_MEMBERS, EVERYBODY),
     (method::CLUSTER_WATCH, EVERYBODY),
     (method::CLUSTER_STATUS, EVERYBODY),
+    (method::GATEWAY_ACTIVITY, EVERYBODY),
     // Signed, and nothing in it is secret: whoever is behind must be able to ask whoever it meets.
     (method::TRUST_GET, EVERYBODY),
     // An admin's certificate lasts a working day and is issued anew by a person.
@@ -99,5 +111,11 @@ mod tests {
         assert!(!may(Client, method::MODELS_UNLOAD) && !may(Client, method::MODELS_LOAD));
         assert!(may(Admin, method::MODELS_UNLOAD) && may(Client, method::INFER));
         assert!(!may(Client, method::MEMBER_STATE));
+    }
+
+    #[test]
+    fn only_members_reach_the_servers_that_keep_copies_of_jobs() {
+        let allowed = Role::ALL.into_iter().filter(|role| may(*role, method::JOBS_ENGINE_CONNECT));
+        assert!(allowed.eq(Role::ALL.into_iter().filter(|role| role.is_member())));
     }
 }

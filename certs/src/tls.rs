@@ -4,6 +4,7 @@
 //! revocation list of each authority; of two, verification would go by the first, and an old one could hide a revocation.
 
 mod join;
+mod outside;
 mod validity;
 
 use std::sync::Arc;
@@ -21,8 +22,11 @@ use rustls::{
 };
 use rustls_pki_types::CertificateRevocationListDer;
 
-pub use self::join::{PresentedAuthority, join_client_config, join_server_name};
 use self::{join::JoinerCertificates, validity::EndOnlyVerifier};
+pub use self::{
+    join::{PresentedAuthority, join_client_config, join_server_name},
+    outside::{outside_client_config, system_roots},
+};
 use crate::{Clock, Identity, JoinCertificates, Trust};
 
 /// Why an identity cannot be used for TLS.

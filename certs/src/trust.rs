@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use aws_lc_rs::signature;
 use lineside_wire::{
     API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX, AUTHORITIES_MAX,
-    ApiKey, ClusterId, NodeId, REVOKED_MAX, RevokedApiKey, SignedTrust, TrustList, TrustStamp,
-    TrustedAuthority,
+    ApiKey, ClusterId, ContentHash, ModelName, NodeId, REVOKED_MAX, RevokedApiKey, SignedTrust, TrustList,
+    TrustStamp, TrustedAuthority,
 };
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer};
 use serde::Deserialize as _;
@@ -20,6 +20,7 @@ use serde::Deserialize as _;
 use crate::{
     PeerIdentity, Refusal,
     chain::leads_to,
+    encoding::from_hex,
     names::{generation_of, parse_cluster_uri},
     pem,
     x509::{Facts, sha256},
@@ -236,6 +237,15 @@ impl Trust {
     #[must_use]
     pub const fn issuing(&self) -> u32 {
         self.issuing
+    }
+
+    /// Whether an authority of this cluster has signed a model by this name with these contents; `signature` is the text of
+    /// the signature's file.
+    #[must_use]
+    pub fn has_signed_model(&self, name: &ModelName, contents: ContentHash, signature: &[u8]) -> bool {
+        let signature = std::str::from_utf8(signature).ok().and_then(|text| from_hex(text.trim()));
+        let bytes = signed_model(self.cluster(), name, contents);
+        signature.is_some_and(|signature| self.roots.iter().any(|root| root.has_signed(&bytes, &signature)))
     }
 
     /// The API keys of clients over HTTP: what a gateway is told by `Shared::set_keys`, at its start and whenever
@@ -484,6 +494,11 @@ fn decode(signed: &SignedTrust) -> Result<TrustList, TrustError> {
 /// The first eight bytes of a document's SHA-256.
 fn hash(document: &[u8]) -> u64 {
     u64::from_be_bytes(*sha256(document).first_chunk().expect("SHA-256 has 32 bytes"))
+}
+
+/// The bytes that an authority signs for a model. They begin unlike a trust list's, so that neither passes for the other.
+pub(crate) fn signed_model(cluster: ClusterId, name: &ModelName, contents: ContentHash) -> Vec<u8> {
+    format!("lineside model v1\0{cluster}\0{name}\0{contents}").into_bytes()
 }
 
 /// The bytes that an authority signs for a trust list's document.

@@ -11,8 +11,8 @@ use clap::{
 use crate::{
     commands,
     config::{ConfigSource, Flag, LoadedConfig},
+    environment,
     exit::{Failure, Outcome},
-    telemetry,
 };
 
 /// ONNX inference on the machines that stand beside the line.
@@ -62,6 +62,9 @@ enum Command {
     Members(commands::members::MembersArgs),
     /// List, load and unload models, and check what a repository holds
     Models(commands::models::ModelsArgs),
+    /// Show how new versions of models prove themselves, and decide it
+    #[command(subcommand)]
+    Rollout(commands::rollout::RolloutCommand),
     /// Say in one look whether the cluster is well
     Status(commands::status::StatusArgs),
     /// Call a model
@@ -145,7 +148,7 @@ impl Cli {
     /// Does what the command line says.
     pub(crate) fn run(self) -> Outcome {
         if matches!(self.command, Command::Up(_) | Command::Node(_) | Command::Models(_)) {
-            telemetry::turn_off();
+            environment::complete();
         }
         match self.command {
             Command::Demo(args) => commands::demo::run(args),
@@ -160,6 +163,7 @@ impl Cli {
             Command::Config(command) => command.run(),
             Command::Members(args) => args.run(),
             Command::Models(args) => args.run(),
+            Command::Rollout(command) => command.run(),
             Command::Status(args) => args.run(),
             Command::Infer(args) => args.run(),
             Command::Run(args) => args.run(),

@@ -13,7 +13,7 @@ use crate::{
 pub(crate) fn programs(onnxruntime: Option<&Path>, progress: &mut Progress) -> Result<Programs, Failure> {
     let lineside = std::env::current_exe().or_fail(Exit::Failure, "this binary cannot find itself", "")?;
     let onnxruntime = lineside_node::runtime::ensure(onnxruntime, &mut |line| progress.stage(line))?.path;
-    Ok(Programs { lineside, onnxruntime })
+    Ok(Programs { lineside, onnxruntime, nats_server: None })
 }
 
 impl lineside_lab::Progress for Progress {

@@ -42,10 +42,10 @@ pub(crate) fn start(log: &Log) {
     }
 }
 
-/// What is written at these directives. The library that watches directories tells at `info` of each one that is gone; what
-/// that means for the models is told by the node.
+/// What is written at these directives. The library that watches directories tells at `info` of each one that is gone, and
+/// the clients of RabbitMQ and Kafka of each connection that is lost: what that means is told by the node, and by `brokers`.
 fn filter(directives: &str) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
-    EnvFilter::try_new(format!("notify=error,{directives}"))
+    EnvFilter::try_new(format!("notify=error,lapin=off,krafka=off,{directives}"))
 }
 
 /// Holds back what is no warning, for a start that ends with a greeting: what to do next must not stand below what went

@@ -3,11 +3,11 @@
 mod args;
 mod commands;
 mod demo;
+mod environment;
 mod exit;
 mod lab;
 mod log;
 mod output;
-mod telemetry;
 
 use std::process::ExitCode;
 

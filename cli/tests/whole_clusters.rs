@@ -35,6 +35,7 @@ fn a_tortured_cluster_loses_nothing_and_does_nothing_twice() {
         assert_eq!(ledger[never], 0, "{never}: {report:#}");
     }
     assert!(100 < ledger["answers"].as_u64().unwrap(), "{report:#}");
+    assert!(0 < report["jobs_copied"].as_u64().unwrap(), "{report:#}\n{stderr}");
     assert!(2 < ledger["faults"].as_u64().unwrap(), "{report:#}");
     for kind in ["HTTP binary", "HTTP JSON", "JSON-RPC", "QUIC", "slow", "sequence"] {
         assert!(

@@ -43,7 +43,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use lineside_wire::{ModelName, NodeId};
+use lineside_wire::{ModelName, ModelVersion, NodeId};
 
 use crate::candidate::{Candidate, Fit, Serves, Wanted};
 use choose::{By, Choice, Moment};
@@ -254,6 +254,19 @@ impl Balancer {
         })
     }
 
+    /// Whether this peer has the model, and is of a release that keeps no text to a schema.
+    pub(crate) fn passes_over_schemas(
+        &self,
+        node: NodeId,
+        model: &ModelName,
+        version: Option<ModelVersion>,
+    ) -> bool {
+        let wanted = Wanted::ModelWithSchema(model, version);
+        let entries = self.entries.load();
+        let entry = entries.iter().find(|entry| entry.candidate.node == node);
+        entry.is_some_and(|entry| entry.candidate.fit(wanted) == Fit::NoSchemas)
+    }
+
     /// The same as [`Self::lease`] for a call that a full peer sent away: one that said "busy" a moment ago would only say
     /// so again, and in a cluster without room every call would be sent as often as it may be tried.
     pub(crate) fn lease_with_room(
@@ -354,7 +367,7 @@ impl Balancer {
         }
         let times = match wanted {
             Wanted::Anything => None,
-            Wanted::Model(model, _) => self.models.of(model),
+            Wanted::Model(model, _) | Wanted::ModelWithSchema(model, _) => self.models.of(model),
         };
         let node = candidate.node;
         let address = candidate.address;

@@ -15,6 +15,8 @@ pub struct Served {
     pub state: ModelState,
     /// Or, where nobody else has room, to a node that loads it for the call.
     pub on_demand: bool,
+    /// Whether it keeps texts to a schema: a node of an old release passes over one.
+    pub keeps_schemas: bool,
 }
 
 /// Which calls a candidate can take.
@@ -58,6 +60,8 @@ pub enum Wanted<'a> {
     Anything,
     /// A model, in one version or in any.
     Model(&'a ModelName, Option<ModelVersion>),
+    /// The same, of a node that keeps texts to a schema.
+    ModelWithSchema(&'a ModelName, Option<ModelVersion>),
 }
 
 /// Whether a candidate can take a call.
@@ -71,20 +75,29 @@ pub(crate) enum Fit {
     NotNow(ModelState),
     /// It has the model in other versions only.
     OtherVersion,
+    /// It would pass over the schema.
+    NoSchemas,
     /// It does not have the model.
     Unknown,
 }
 
 impl Candidate {
     pub(crate) fn fit(&self, wanted: Wanted<'_>) -> Fit {
-        let (Serves::Models(models), Wanted::Model(name, version)) = (&self.serves, wanted) else {
-            return Fit::Ready;
+        let (name, version, has_schema) = match wanted {
+            Wanted::Anything => return Fit::Ready,
+            Wanted::Model(name, version) => (name, version, false),
+            Wanted::ModelWithSchema(name, version) => (name, version, true),
         };
+        let Serves::Models(models) = &self.serves else { return Fit::Ready };
         let mut fit = Fit::Unknown;
         for served in models.iter().filter(|served| served.name == *name) {
+            if has_schema && !served.keeps_schemas {
+                fit = if fit == Fit::Unknown { Fit::NoSchemas } else { fit };
+                continue;
+            }
             let is_other = version.is_some_and(|version| version != served.version);
             fit = match served.state {
-                _ if is_other && fit == Fit::Unknown => Fit::OtherVersion,
+                _ if is_other && matches!(fit, Fit::Unknown | Fit::NoSchemas) => Fit::OtherVersion,
                 _ if is_other => continue,
                 ModelState::Ready => return Fit::Ready,
                 _ if served.on_demand => Fit::OnDemand,

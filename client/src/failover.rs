@@ -28,6 +28,8 @@
 //! It is not repeated after it may have run. A call that brings its state with it names no session, and is as pure as any
 //! other.
 //!
+//! A text that has begun is not given up while nodes are full: they are asked again until its time is over.
+//!
 //! All tries together are at most as many as the pool's setting says (three, if it says nothing), and of those that may
 //! have run the model at most two.
 
@@ -271,6 +273,17 @@ impl History {
     #[must_use]
     pub(crate) const fn is_spent(&self) -> bool {
         self.attempts_max.get() <= self.tries || (self.of_session && self.met_full())
+    }
+
+    /// Lets all peers be asked again that did not run it; `false` when it has run as often as it may.
+    pub(crate) fn ask_all_again(&mut self) -> bool {
+        if self.attempts_max.get() <= self.runs {
+            return false;
+        }
+        self.tried.clear();
+        self.tries = self.runs;
+        self.full = 0;
+        true
     }
 
     /// The error of a call that the budget does not allow to be repeated.

@@ -57,6 +57,8 @@
 //! [`Client::watch_members`] is a result that comes in parts: the member list at once and at each change, from whichever
 //! member is there to tell it.
 //!
+//! [`Client::jobs`] hands in requests that are answered later, also when the program has ended meanwhile.
+//!
 //! Dropping a call's future, or such a stream, cancels it. Nothing here waits for ever, and nothing waits past a deadline.
 //!
 //! **Invariant:** this crate knows no model format, no HTTP and no gossip; the member list is all it sees of the
@@ -72,6 +74,7 @@ mod element;
 mod enrol;
 mod failover;
 mod identity;
+mod jobs;
 mod latency;
 mod own_node;
 mod pool;
@@ -94,8 +97,8 @@ pub use client::{Client, ConnectError, IntoToken, Join, JoinFailure};
 pub use element::Element;
 pub use enrol::{EnrolFailure, TokenFate, Tried, TryError, enrol};
 pub use identity::{ClientIdentity, IntoIdentity};
+pub use jobs::{Job, JobError, JobList, JobStatus, Jobs, NewJob};
 pub use own_node::OwnNode;
-
 pub use pool::{AskError, Pool, Tries};
 pub use request::{InferRequest, ParameterValue};
 pub use roster::Roster;

@@ -44,7 +44,7 @@ const STALL_AFTER_MIN: Duration = Duration::from_millis(50);
 const HEDGED_PERCENT: u64 = 95;
 
 /// Calls peers, chosen by a balancer that other pools of the process may share.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Pool<T> {
     transport: T,
     balancer: Arc<Balancer>,

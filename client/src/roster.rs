@@ -57,7 +57,10 @@ impl Roster {
             row.p95_us = known.p95.map(|p95| u64::try_from(p95.as_micros()).unwrap_or(u64::MAX));
             row.calls = known.calls;
             row.failures = known.failures;
-            row.ejected = known.ejected.map(|reason| reason.as_str().to_owned());
+            // The reason stays until a call has shown that it is back: where nobody calls, that would be for ever.
+            let gets_no_calls = known.ejected_for.is_some() || 0 < known.in_flight;
+            let reason = known.ejected.filter(|_| gets_no_calls);
+            row.ejected = reason.map(|reason| reason.as_str().to_owned());
             let ejections = EjectionReason::ALL.iter().zip(known.ejections).filter(|(_, count)| *count != 0);
             row.ejections = ejections.map(|(reason, count)| (reason.as_str().to_owned(), count)).collect();
         }
@@ -146,6 +149,11 @@ impl Roster {
                 version: model.version,
                 state: model.state,
                 on_demand: model.engine.as_ref().is_some_and(|engine| engine.on_demand),
+                keeps_schemas: model
+                    .engine
+                    .as_ref()
+                    .and_then(|engine| engine.text)
+                    .is_some_and(|text| text.keeps_schemas),
             });
             Some(Candidate {
                 slots: node.load.slots,

@@ -27,6 +27,7 @@ pub(crate) fn node(name: &str, slots: u32) -> Candidate {
             version: ModelVersion(1),
             state: ModelState::Ready,
             on_demand: false,
+            keeps_schemas: false,
         }]),
     }
 }

@@ -8,7 +8,13 @@ use lineside_wire::{CallContext, GenerateParams, GeneratedItem, NodeId};
 
 use crate::CallError;
 
-/// One text, to be tried on as many nodes as it takes until its first token is there.
+/// What a small machine may take to read a byte of a prompt while it writes other texts: some 25 tokens a second.
+const READING_A_BYTE: Duration = Duration::from_millis(10);
+
+/// Longest time for reading a prompt.
+const READING_MAX: Duration = Duration::from_mins(10);
+
+/// One text, to be tried on as many nodes as it takes.
 #[derive(Clone, Debug)]
 pub struct TextCall {
     /// The model, and how it is to write.
@@ -17,30 +23,47 @@ pub struct TextCall {
     pub prompt: Bytes,
     /// Longest wait for the first token, and then from each to the next. Nobody knows how long a text becomes.
     pub patience: Duration,
+    /// Whether the first token may take longer, the longer the prompt is: no token comes while that is read.
+    pub waits_for_reading: bool,
     /// Trace and priority.
     pub context: CallContext,
     /// The node that knows the beginning of the prompt, and how many texts it may have for that to count: beyond, its
     /// queue costs more than reading the prompt anew.
     pub known_at: Option<(NodeId, u32)>,
+    /// Whether the prompt has a `response_format` or a `tool_choice` that the text must keep to. Only nodes that do are asked.
+    pub has_schema: bool,
+}
+
+impl TextCall {
+    /// Longest wait for the first token of a node, which has to read the prompt and what others have written before it.
+    pub(crate) fn first_patience(&self) -> Duration {
+        if !self.waits_for_reading {
+            return self.patience;
+        }
+        let written = self.params.begun.as_ref().map_or(0, |begun| begun.text_bytes);
+        let bytes = u32::try_from(written.saturating_add(self.prompt.len() as u64)).unwrap_or(u32::MAX);
+        self.patience + READING_A_BYTE.saturating_mul(bytes).min(READING_MAX)
+    }
 }
 
 /// A text that is being written. Dropping it ends the text at its node.
 ///
-/// A node that is lost takes its texts with it: what has come is true, and no more comes than an error.
+/// When its node is lost, another one goes on with it: the caller sees a pause, and the rest. Where no other has the same
+/// model, an error ends the text.
 pub struct TextStream {
-    /// Who writes it.
+    /// Who writes it: first who began it, then who goes on with it.
     pub node: NodeId,
     /// Tries until the first token.
     pub attempts: u8,
-    items: BoxStream<'static, Result<GeneratedItem, CallError>>,
+    items: BoxStream<'static, Result<(NodeId, GeneratedItem), CallError>>,
 }
 
 impl TextStream {
-    /// A text of which these items come.
+    /// A text of which these items come, each with the node that wrote it.
     pub fn new(
         node: NodeId,
         attempts: u8,
-        items: impl Stream<Item = Result<GeneratedItem, CallError>> + Send + 'static,
+        items: impl Stream<Item = Result<(NodeId, GeneratedItem), CallError>> + Send + 'static,
     ) -> Self {
         Self { node, attempts, items: items.boxed() }
     }
@@ -50,7 +73,9 @@ impl TextStream {
     /// # Errors
     /// The text does not come to its end. Nothing comes after an error.
     pub async fn next(&mut self) -> Result<Option<GeneratedItem>, CallError> {
-        self.items.next().await.transpose()
+        let Some((node, item)) = self.items.next().await.transpose()? else { return Ok(None) };
+        self.node = node;
+        Ok(Some(item))
     }
 }
 

@@ -6,6 +6,7 @@ use lineside_wire::{
     CallContext, Fault, FaultCode, FinishReason, GenerateParams, GeneratedEnd, ModelName, ModelVersion,
 };
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::{CallError, Client, TextCall, TextStream};
 
@@ -34,9 +35,10 @@ pub struct TextRequest {
     model: Result<ModelName, String>,
     prompt: Option<String>,
     messages: Vec<ChatMessage>,
+    response_format: Option<Value>,
     /// The model's name is put in when it is sent.
     options: Options,
-    patience: Duration,
+    patience: Option<Duration>,
     context: CallContext,
 }
 
@@ -82,6 +84,8 @@ struct Document<'a> {
     prompt: Option<&'a str>,
     #[serde(skip_serializing_if = "<[ChatMessage]>::is_empty")]
     messages: &'a [ChatMessage],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response_format: Option<&'a Value>,
 }
 
 impl TextRequest {
@@ -91,8 +95,9 @@ impl TextRequest {
             model: model.parse().map_err(|error: lineside_wire::InvalidModelName| error.to_string()),
             prompt: None,
             messages: Vec::new(),
+            response_format: None,
             options: Options::default(),
-            patience: PATIENCE_DEFAULT,
+            patience: None,
             context: CallContext::default(),
         }
     }
@@ -111,6 +116,12 @@ impl TextRequest {
     /// Adds a message to the conversation.
     pub fn message(mut self, message: ChatMessage) -> Self {
         self.messages.push(message);
+        self
+    }
+
+    /// The answer is JSON that meets this JSON Schema, whatever the model thinks. One that ends at `max_tokens` is a part of it.
+    pub fn json_schema(mut self, schema: &Value) -> Self {
+        self.response_format = Some(json!({"type": "json_schema", "json_schema": {"schema": schema}}));
         self
     }
 
@@ -152,7 +163,7 @@ impl TextRequest {
 
     /// How long the first token is waited for, and then each next one; 10 seconds when it is not said.
     pub const fn patience(mut self, patience: Duration) -> Self {
-        self.patience = patience;
+        self.patience = Some(patience);
         self
     }
 
@@ -173,7 +184,8 @@ impl TextRequest {
             CallError::Refused { node, fault, attempts: 0 }
         };
         let model = self.model.map_err(wrong)?;
-        let document = Document { prompt: self.prompt.as_deref(), messages: &self.messages };
+        let response_format = self.response_format.as_ref();
+        let document = Document { prompt: self.prompt.as_deref(), messages: &self.messages, response_format };
         let prompt = serde_json::to_vec(&document).map_err(|error| wrong(error.to_string()))?;
         let Options { version, max_tokens, stop, temperature, top_p, seed } = self.options;
         let params = GenerateParams {
@@ -185,9 +197,15 @@ impl TextRequest {
             seed,
             ..GenerateParams::new(model)
         };
-        let patience = self.patience.min(PATIENCE_MAX);
-        let call =
-            TextCall { params, prompt: prompt.into(), patience, context: self.context, known_at: None };
+        let call = TextCall {
+            params,
+            prompt: prompt.into(),
+            patience: self.patience.unwrap_or(PATIENCE_DEFAULT).min(PATIENCE_MAX),
+            waits_for_reading: self.patience.is_none(),
+            context: self.context,
+            known_at: None,
+            has_schema: response_format.is_some(),
+        };
         self.client.pool().generate(call).await
     }
 

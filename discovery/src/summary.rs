@@ -18,6 +18,9 @@ const SUMMARY_KIND: u8 = 1;
 /// Kind, node, epoch, sequence, revision, flags, load, digest, trust.
 const SUMMARY_BYTES: usize = 1 + 16 + 8 + 8 + 8 + 1 + 20 + 8 + 16;
 
+/// The same with the digest of shared models, which earlier releases do not write.
+const LONG_SUMMARY_BYTES: usize = SUMMARY_BYTES + 8;
+
 /// Longest summary that is read and passed on: a later release may say more behind what this one knows, and several must
 /// fit one packet, whatever it says.
 const SUMMARY_BYTES_MAX: usize = 160;
@@ -54,6 +57,8 @@ pub(crate) struct MemberSummary {
     pub(crate) digest: u64,
     /// The newest trust list that it goes by: whoever has an older one asks it for this one.
     pub(crate) trust: TrustStamp,
+    /// Of the models that it shares: see [`shared_digest`]. 0 where it shares none, or is of an earlier release.
+    pub(crate) shared: u64,
 }
 
 /// Why bytes are no summary.
@@ -67,7 +72,7 @@ pub(crate) enum InvalidSummary {
 
 impl MemberSummary {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(SUMMARY_BYTES);
+        let mut bytes = Vec::with_capacity(LONG_SUMMARY_BYTES);
         bytes.put_u8(SUMMARY_KIND);
         bytes.put_slice(self.node.as_bytes());
         bytes.put_u64(self.epoch);
@@ -88,6 +93,10 @@ impl MemberSummary {
         bytes.put_u64(self.digest);
         bytes.put_u64(self.trust.number);
         bytes.put_u64(self.trust.hash);
+        // As earlier releases write it, where there is nothing to say.
+        if self.shared != 0 {
+            bytes.put_u64(self.shared);
+        }
         bytes
     }
 
@@ -131,6 +140,7 @@ impl MemberSummary {
             load,
             digest: bytes.get_u64(),
             trust: TrustStamp { number: bytes.get_u64(), hash: bytes.get_u64() },
+            shared: bytes.try_get_u64().unwrap_or_default(),
         }))
     }
 }
@@ -250,6 +260,37 @@ pub(crate) fn state_digest(state: &MemberState) -> u64 {
     digest.0
 }
 
+/// The same for the models that a member shares. A number of its own: members of earlier releases do not know what it is
+/// of, and would ask for the state again and again.
+pub(crate) fn shared_digest(state: &MemberState) -> u64 {
+    let Some(shared) = &state.shared else { return 0 };
+    let mut digest = Fnv::new();
+    for copy in &shared.copies {
+        digest.text(copy.name.as_str());
+        digest.bytes(&copy.version.0.to_be_bytes());
+        digest.bytes(copy.manifest.as_bytes());
+        digest.bytes(&copy.memory_bytes.to_be_bytes());
+        digest.bytes(&copy.since_ms.to_be_bytes());
+        digest.bytes(&copy.changed_ms.to_be_bytes());
+        digest.bytes(&copy.copies.to_be_bytes());
+        digest.text(&copy.place);
+        digest.bytes(&[u8::from(copy.by_hand), u8::from(copy.partial), u8::from(copy.serves)]);
+    }
+    for removal in &shared.removals {
+        digest.text(removal.name.as_str());
+        digest.bytes(&removal.version.0.to_be_bytes());
+        digest.bytes(removal.manifest.as_bytes());
+        digest.bytes(&removal.at_ms.to_be_bytes());
+        digest.bytes(&[u8::from(removal.restored)]);
+    }
+    for (label, value) in &shared.labels {
+        digest.text(label);
+        digest.text(value);
+    }
+    digest.bytes(&shared.memory_bytes.to_be_bytes());
+    digest.0
+}
+
 struct Fnv(u64);
 
 impl Fnv {
@@ -316,7 +357,7 @@ impl Fnv {
 
 #[cfg(test)]
 mod tests {
-    use lineside_wire::{ModelState, ModelVersion, Task, VersionPolicy};
+    use lineside_wire::{ModelState, ModelVersion, SharedModels, Task, VersionPolicy};
     use proptest::prelude::*;
 
     use super::*;
@@ -341,6 +382,7 @@ mod tests {
             load: LoadReport::default(),
             digest: 0,
             trust: TrustStamp::default(),
+            shared: 0,
         }
     }
 
@@ -365,6 +407,7 @@ mod tests {
                 },
                 digest: numbers.3,
                 trust: TrustStamp { number: numbers.4, hash: numbers.5 },
+                shared: numbers.3 | 1,
             },
         )
     }
@@ -398,11 +441,12 @@ mod tests {
         let tag = crate::identity::ClusterTag(7);
         let sender = Identity::new(tag, WELD, "10.0.0.2:7443".parse().unwrap(), 2);
         let heard = Rc::new(RefCell::new(Summaries::new(PRESS)));
-        let later = [summary(WELD, 2, 5).encode(), vec![0xa5; 8]].concat();
+        let said = MemberSummary { shared: 7, ..summary(WELD, 2, 5) };
+        let later = [said.encode(), vec![0xa5; 8]].concat();
         // Foca passes on the bytes of whatever was news, as they came.
         let key = SummaryHandler(Rc::clone(&heard)).receive_item(&later, Some(&sender));
         assert_eq!(key, Ok(Some(SummaryKey(WELD))));
-        assert_eq!(heard.borrow().of(WELD), Some(&summary(WELD, 2, 5)));
+        assert_eq!(heard.borrow().of(WELD), Some(&said));
     }
 
     #[test]
@@ -450,6 +494,17 @@ mod tests {
     }
 
     #[test]
+    fn shared_models_have_a_digest_of_their_own_which_earlier_releases_do_not_read() {
+        let state = state_of(2, 1);
+        let shared = SharedModels { memory_bytes: 7, ..SharedModels::default() };
+        let sharing = MemberState { shared: Some(Box::new(shared)), ..state.clone() };
+        assert_eq!(state_digest(&sharing), state_digest(&state));
+        assert_eq!(shared_digest(&state), 0);
+        assert_ne!(shared_digest(&sharing), 0);
+        assert_eq!(summary(WELD, 1, 1).encode().len(), SUMMARY_BYTES);
+    }
+
+    #[test]
     fn a_digest_tells_every_slow_change_and_no_fast_one() {
         let mut state = state_of(2, 1);
         state.models = vec![model("add")];
@@ -493,7 +548,7 @@ mod tests {
         #[test]
         fn every_summary_comes_back_as_it_was(summary in summaries()) {
             let bytes = summary.encode();
-            prop_assert_eq!(bytes.len(), SUMMARY_BYTES);
+            prop_assert_eq!(bytes.len(), LONG_SUMMARY_BYTES);
             prop_assert_eq!(MemberSummary::decode(&bytes), Ok(Some(summary)));
         }
 
@@ -502,7 +557,7 @@ mod tests {
             let whole = summary.encode();
             // Cut anywhere, also where a summary without a trust list would end.
             prop_assert_eq!(MemberSummary::decode(&whole[..bytes]), Err(InvalidSummary::Length(bytes)));
-            let long = [&whole[..], &[0; SUMMARY_BYTES_MAX + 1 - SUMMARY_BYTES]].concat();
+            let long = [&whole[..], &[0; SUMMARY_BYTES_MAX + 1 - LONG_SUMMARY_BYTES]].concat();
             prop_assert_eq!(MemberSummary::decode(&long), Err(InvalidSummary::Length(SUMMARY_BYTES_MAX + 1)));
             // Another kind is other news, and none of ours.
             let mut other = whole;
@@ -513,7 +568,7 @@ mod tests {
         #[test]
         fn what_a_later_release_says_besides_does_not_keep_this_one_from_reading_the_rest(
             summary in summaries(),
-            more in prop::collection::vec(any::<u8>(), 0..=SUMMARY_BYTES_MAX - SUMMARY_BYTES),
+            more in prop::collection::vec(any::<u8>(), 0..=SUMMARY_BYTES_MAX - LONG_SUMMARY_BYTES),
             flags in 0..16_u8,
         ) {
             let mut later = [summary.encode(), more].concat();

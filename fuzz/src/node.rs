@@ -5,3 +5,8 @@
 pub fn model(bytes: &[u8]) {
     lineside_node::fuzzing::model(bytes);
 }
+
+/// A language model in the form of llama.cpp, likewise.
+pub fn gguf(bytes: &[u8]) {
+    lineside_node::fuzzing::gguf(bytes);
+}

@@ -81,6 +81,16 @@ impl Answer {
         Self::event_stream(OutBody::Stream(StreamBody::new(frames).boxed_unsync()))
     }
 
+    /// One that comes line by line, each a document of JSON.
+    pub(crate) fn lines(lines: impl Stream<Item = Vec<u8>> + Send + 'static) -> Self {
+        let frames = lines.map(|mut line| {
+            line.push(b'\n');
+            Ok::<_, BodyError>(Frame::data(line.into()))
+        });
+        let body = OutBody::Stream(StreamBody::new(frames).boxed_unsync());
+        Self { headers: vec![UNBUFFERED], ..Self::new(StatusCode::OK, "application/x-ndjson", body) }
+    }
+
     /// The same with events that are there already.
     pub(crate) fn event_stream(body: impl Into<OutBody>) -> Self {
         let fresh = (header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -2,15 +2,16 @@
 //!
 //! A caller is the certificate that it shows (QUIC, HTTPS), else the API key that it sends, else its address.
 
+mod login;
 mod ring;
 
-use std::{hash::BuildHasher as _, net::IpAddr, sync::Arc, time::SystemTime};
+use std::{fmt, hash::BuildHasher as _, net::IpAddr, sync::Arc, time::SystemTime};
 
 use http::{HeaderMap, StatusCode, header};
-use lineside_certs::{API_KEY_LOGGING, API_KEY_MARK, ApiKeyId, PeerIdentity, roles};
+use lineside_certs::{API_KEY_LOGGING, API_KEY_MARK, API_KEY_PUSH, ApiKeyId, PeerIdentity, roles};
 use lineside_client::Policy;
 use lineside_jobs::Owner;
-use lineside_wire::{ApiKey, Fault, FaultCode, Role, method};
+use lineside_wire::{ApiKey, Fault, FaultCode, Role, gateway_method, method};
 
 use crate::{
     config::{KeysMode, ModelControl},
@@ -21,10 +22,14 @@ use crate::{
     proxies,
     shared::Shared,
 };
+pub use login::LOGIN_LIFETIME;
 pub(crate) use ring::KeyRing;
 
 /// How `Authorization` carries a key.
 const BEARER: &str = "bearer ";
+
+/// Begins the name of a sub-protocol of WebSocket that carries a key.
+const KEY_PROTOCOL: &[u8] = b"lineside-key.";
 
 /// Name of the refusal of whoever shows no key, or none that is valid.
 const UNAUTHENTICATED: &str = "UNAUTHENTICATED";
@@ -42,10 +47,20 @@ pub(crate) enum Permission {
     Load,
     /// `models.unload`.
     Unload,
+    /// `repository.push`: bring models into the cluster.
+    Push,
     /// `cluster.members`, `cluster.status`, `cluster.watch`.
     Cluster,
     /// `logging`: change what the gateway logs.
     Logging,
+    /// `member.cordon`, `member.undrain`: whether a machine takes work.
+    Cordon,
+    /// `member.drain`: end a machine's process.
+    Drain,
+    /// `tokens.create`: let another machine in.
+    Invite,
+    /// `requests.get`: see what others sent.
+    Pictures,
 }
 
 /// Who asks.
@@ -98,6 +113,17 @@ pub(crate) struct Origin {
     pub(crate) certificate: Option<Arc<PeerIdentity>>,
 }
 
+/// As a log names it.
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.who {
+            Who::Key(key) => write!(f, "API key {} ({}) at {}", key.name, ApiKeyId(*key.id), self.address),
+            Who::Certificate(peer) => write!(f, "{} {} ({})", peer.role, peer.name, peer.node),
+            Who::Anonymous | Who::Vouched { .. } => write!(f, "somebody at {}", self.address),
+        }
+    }
+}
+
 impl Permission {
     /// The methods that go by it. Whoever may call one of them may call all.
     pub(crate) const fn methods(self) -> &'static [&'static str] {
@@ -107,8 +133,13 @@ impl Permission {
             Self::Statistics => &[method::MODELS_STATISTICS],
             Self::Load => &[method::MODELS_LOAD],
             Self::Unload => &[method::MODELS_UNLOAD],
+            Self::Push => &[API_KEY_PUSH],
             Self::Cluster => &[method::CLUSTER_MEMBERS, method::CLUSTER_STATUS, method::CLUSTER_WATCH],
             Self::Logging => &[API_KEY_LOGGING],
+            Self::Cordon => &[method::MEMBER_CORDON, method::MEMBER_UNDRAIN],
+            Self::Drain => &[method::MEMBER_DRAIN],
+            Self::Invite => &[gateway_method::TOKENS_CREATE],
+            Self::Pictures => &[gateway_method::REQUESTS_GET],
         }
     }
 
@@ -120,11 +151,43 @@ impl Permission {
     /// Whether it changes what others get.
     const fn changes(self) -> bool {
         match self {
-            Self::Load | Self::Unload | Self::Logging => true,
-            Self::Infer | Self::Models | Self::Statistics | Self::Cluster => false,
+            Self::Load | Self::Unload | Self::Push | Self::Logging => true,
+            Self::Infer
+            | Self::Models
+            | Self::Statistics
+            | Self::Cluster
+            | Self::Cordon
+            | Self::Drain
+            | Self::Invite
+            | Self::Pictures => false,
+        }
+    }
+
+    /// Whether it is an operator's: nobody has it whose key does not name it, whatever the settings open to others.
+    const fn is_operators(self) -> bool {
+        match self {
+            Self::Cordon | Self::Drain | Self::Invite | Self::Pictures => true,
+            Self::Infer
+            | Self::Models
+            | Self::Statistics
+            | Self::Load
+            | Self::Unload
+            | Self::Push
+            | Self::Cluster
+            | Self::Logging => false,
         }
     }
 }
+
+/// What the page offers only to those who may.
+const OFFERED: [Permission; 6] = [
+    Permission::Load,
+    Permission::Unload,
+    Permission::Cordon,
+    Permission::Drain,
+    Permission::Invite,
+    Permission::Pictures,
+];
 
 impl Shared {
     /// Who sends a request with this head.
@@ -142,6 +205,7 @@ impl Shared {
         let shown = shown(headers);
         if let Some(text) = shown.filter(|text| text.starts_with(API_KEY_MARK.as_bytes())) {
             let key = self.keys.load().find(text, seconds(self.clock.now()));
+            let key = key.or_else(|| self.find_login(text, origin, headers));
             let key = key.map_or_else(|| Err(self.not_valid(address)), Ok)?;
             let charged = ClientKey::Key(*key.id);
             return caller(Who::Key(key), charged);
@@ -207,17 +271,30 @@ impl Shared {
         allowed
     }
 
+    /// The same for whoever is only shown what it may: nothing is refused, so nothing is counted.
+    pub(crate) fn allows(&self, caller: &Caller, permission: Permission, model: Option<&str>) -> bool {
+        self.judge(caller, permission, model).is_ok()
+    }
+
+    /// The methods that change something, or show what others sent, and that a caller may call.
+    pub(crate) fn changes_of(&self, caller: &Caller) -> Vec<&'static str> {
+        let allowed = OFFERED.into_iter().filter(|permission| self.allows(caller, *permission, None));
+        allowed.flat_map(Permission::methods).copied().collect()
+    }
+
     /// Whether the key that a caller came with is valid still: a WebSocket or a stream can outlive it.
     pub(crate) fn is_valid(&self, caller: &Caller) -> bool {
         match &caller.who {
-            Who::Key(key) => self.keys.load().has(key, seconds(self.clock.now())),
+            Who::Key(key) => self.keys.load().has(key, seconds(self.clock.now())) || self.is_login(key),
             Who::Anonymous | Who::Certificate(_) | Who::Vouched { .. } => true,
         }
     }
 
     /// The key with this id, if it is valid now.
     pub(crate) fn key_of(&self, id: [u8; 8]) -> Option<Arc<ApiKey>> {
-        self.keys.load().get(id, seconds(self.clock.now()))
+        let now = seconds(self.clock.now());
+        let login = || self.login.get().filter(|login| *login.id == id && !login.is_over(now)).cloned();
+        self.keys.load().get(id, now).or_else(login)
     }
 
     fn judge(&self, caller: &Caller, permission: Permission, model: Option<&str>) -> Result<(), Fault> {
@@ -229,6 +306,11 @@ impl Shared {
             ));
         }
         match &caller.who {
+            Who::Anonymous | Who::Vouched { .. } if permission.is_operators() => denied(format!(
+                "{0} needs an API key that names it; on the machine with the authority's key: lineside keys create --name \
+                 NAME --method {0}",
+                permission.name()
+            )),
             Who::Anonymous if permission.changes() && control != ModelControl::Open => denied(format!(
                 "{0} needs an API key that allows it; on the machine with the authority's key: \
                  lineside keys create --name NAME --method {0}",
@@ -244,7 +326,7 @@ impl Shared {
                     .to_owned(),
             ),
             Who::Key(key) => key_may(key, permission, model),
-            Who::Certificate(_) if control == ModelControl::Open => Ok(()),
+            Who::Certificate(_) if control == ModelControl::Open && !permission.is_operators() => Ok(()),
             Who::Certificate(peer) => role_may(peer.role, permission),
         }
     }
@@ -279,8 +361,14 @@ fn shown(headers: &HeaderMap) -> Option<&[u8]> {
         let (scheme, text) = value.as_bytes().split_at_checked(BEARER.len())?;
         scheme.eq_ignore_ascii_case(BEARER.as_bytes()).then(|| text.trim_ascii())
     });
+    // A browser lets a page set no other header of a request for a WebSocket.
+    let protocols = headers
+        .get_all(header::SEC_WEBSOCKET_PROTOCOL)
+        .iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    let offered = protocols.filter_map(|name| name.trim_ascii().strip_prefix(KEY_PROTOCOL)).next();
     let is_key = |text: &&[u8]| text.starts_with(API_KEY_MARK.as_bytes());
-    let shown = own.filter(is_key).or_else(|| bearer.filter(is_key)).or(own).or(bearer);
+    let shown = own.filter(is_key).or_else(|| bearer.filter(is_key)).or(offered).or(own).or(bearer);
     shown.filter(|text| !text.is_empty())
 }
 
@@ -311,8 +399,13 @@ fn key_may(key: &ApiKey, permission: Permission, model: Option<&str>) -> Result<
 
 fn role_may(role: Role, permission: Permission) -> Result<(), Fault> {
     let may = match permission {
-        // No call between members, so not in their table.
-        Permission::Logging => role == Role::Admin,
+        // No calls between members, so not in their table; or orders that a node takes from itself alone.
+        Permission::Logging
+        | Permission::Cordon
+        | Permission::Drain
+        | Permission::Invite
+        | Permission::Pictures => role == Role::Admin,
+        Permission::Push => roles::may(role, method::MODELS_OFFER),
         other => other.methods().iter().any(|method| roles::may(role, method)),
     };
     if may {

@@ -6,9 +6,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_client::{CallError, InferCall, InferReply, Panic, TextCall, TextStream, TryCounts};
 use lineside_wire::{
-    ChangeParams, ChangeResult, ClusterStatus, Fault, FaultCode, JobsAnswer, JobsRequest, MembersResult,
-    ModelInfo, ModelParams, NodeId, StatisticsParams, StatisticsResult,
+    ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Fault, FaultCode, JobsAnswer, JobsRequest,
+    MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, NodeId, Role, StatisticsParams,
+    StatisticsResult, method,
 };
+use serde::Serialize;
 use tokio::{sync::watch, time::Instant};
 
 use crate::Check;
@@ -25,7 +27,7 @@ pub trait Cluster: Send + Sync + 'static {
     /// Dropping the future cancels the call: that is how a client that hung up frees its node.
     fn infer(&self, call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>>;
 
-    /// Begins a text, on as many nodes as it takes until its first token is there. Dropping the stream ends the text.
+    /// Begins a text, on as many nodes as it takes. Dropping the stream ends the text.
     fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
         let reason = "this gateway asks for no texts".to_owned();
         Box::pin(async { Err(CallError::NoNode { model: call.params.model, reason }) })
@@ -100,6 +102,21 @@ pub trait Cluster: Send + Sync + 'static {
         Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway cannot change models")) })
     }
 
+    /// Takes a model's file, to bring it into the cluster as this version, or as the next one. `by` is who sends it, for
+    /// the audit log.
+    ///
+    /// # Errors
+    /// Nobody takes it.
+    fn receive_model(
+        &self,
+        name: ModelName,
+        version: Option<ModelVersion>,
+        by: String,
+    ) -> BoxFuture<'_, Result<Box<dyn ModelUpload>, Fault>> {
+        let _ = (name, version, by);
+        Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway takes no models")) })
+    }
+
     /// What the models have done, summed over the nodes that answer until the deadline. Dropping the future takes the
     /// question back.
     ///
@@ -112,6 +129,36 @@ pub trait Cluster: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<StatisticsResult, Fault>> {
         let _ = (params, deadline);
         Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway has no statistics")) })
+    }
+
+    /// What models did lately for the callers of all other gateways, as far as these answer until the deadline.
+    fn activity(&self, deadline: Instant) -> BoxFuture<'_, ActivityResult> {
+        let _ = deadline;
+        Box::pin(async { ActivityResult::default() })
+    }
+
+    /// Has a member carry out an operator's order. `by` is who gave it, for the log there.
+    ///
+    /// # Errors
+    /// This process may not decide that, or the member did not do it.
+    fn order(
+        &self,
+        order: Order,
+        member: NodeId,
+        by: String,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), Fault>> {
+        let _ = (order, member, by, deadline);
+        Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway gives no orders")) })
+    }
+
+    /// Makes the line with which one machine joins as this role, under this name if there is one.
+    ///
+    /// # Errors
+    /// The authority's key is not here, or it cannot be used.
+    fn invite(&self, role: Role, name: Option<String>) -> BoxFuture<'_, Result<Invitation, Fault>> {
+        let _ = (role, name);
+        Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway lets nobody in")) })
     }
 
     /// Rings at each change of [`Cluster::members`] and [`Cluster::models`]; `None` where nobody watches.
@@ -148,6 +195,32 @@ pub trait Cluster: Send + Sync + 'static {
     }
 }
 
+/// A model's file on its way into the cluster. Dropped before it is finished, nothing has changed.
+pub trait ModelUpload: Send {
+    /// Takes the next bytes of the file.
+    ///
+    /// # Errors
+    /// They cannot be kept.
+    fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<(), Fault>>;
+
+    /// All of it is there: brings it into the cluster.
+    ///
+    /// # Errors
+    /// The cluster does not take it.
+    fn finish(self: Box<Self>) -> BoxFuture<'static, Result<PushedModel, Fault>>;
+}
+
+/// What a file has become.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct PushedModel {
+    /// The model's name.
+    pub name: String,
+    /// Its version.
+    pub version: String,
+    /// SHA-256 of the list of its files.
+    pub manifest: String,
+}
+
 /// Sessions of one model, over all nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sessions {
@@ -155,6 +228,40 @@ pub struct Sessions {
     pub all: usize,
     /// Those that run nothing, as far as is known.
     pub free: usize,
+}
+
+/// What an operator decides about a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Order {
+    /// `member.cordon`.
+    Cordon,
+    /// `member.undrain`.
+    Undrain,
+    /// `member.drain`.
+    Drain,
+}
+
+impl Order {
+    /// The method with which a member is given it.
+    #[must_use]
+    pub const fn method(self) -> &'static str {
+        match self {
+            Self::Cordon => method::MEMBER_CORDON,
+            Self::Undrain => method::MEMBER_UNDRAIN,
+            Self::Drain => method::MEMBER_DRAIN,
+        }
+    }
+}
+
+/// A line that makes one machine a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Invitation {
+    /// The command to paste there, with its secret.
+    pub line: String,
+    /// The token's public part, by which it can be taken back.
+    pub id: String,
+    /// When it ends, in seconds since 1970.
+    pub expires: u64,
 }
 
 /// A change of what nodes serve.

@@ -76,6 +76,13 @@ pub(crate) struct Accepts {
     only_packed: bool,
 }
 
+impl Accepts {
+    /// Whether a body that is packed already, with gzip, is what it likes best.
+    pub(crate) fn takes_gzip(self) -> bool {
+        self.best == Some(Encoding::Gzip)
+    }
+}
+
 /// What the client of a request takes, by its `Accept-Encoding`: a list of names, each with a weight `q`.
 pub(crate) fn accepted(headers: &HeaderMap) -> Accepts {
     let mut gzip = None;

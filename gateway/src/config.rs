@@ -73,12 +73,18 @@ pub struct GatewayConfig {
     pub trusted_proxies: Vec<Network>,
     /// Hosts whose web pages may ask for work, beside the pages of the gateway itself: without scheme and port.
     pub allowed_origins: Vec<String>,
+    /// Whether programs on this machine may leave tensors in memory that they share with the gateway.
+    pub shared_memory: bool,
     /// Whether answers are compressed for clients that offer to take them so.
     pub compression: bool,
     /// Whether clients need a key.
     pub keys: KeysMode,
     /// Who may change models.
     pub model_control: ModelControl,
+    /// Pictures that are kept with their verdicts, the latest ones, for callers whose keys allow `requests.get`; 0 keeps none.
+    pub recent: u32,
+    /// Where traces go: the address of a collector that takes OTLP over HTTP, such as `http://127.0.0.1:4318`.
+    pub traces: Option<String>,
     /// Single-threaded runtimes, each with a listener of its own on the shared port; `None` is one. More than the
     /// machine has cores to spare only costs memory.
     pub shards: Option<NonZeroU32>,
@@ -168,9 +174,12 @@ impl Default for GatewayConfig {
             tls_names: None,
             trusted_proxies: Vec::new(),
             allowed_origins: Vec::new(),
+            shared_memory: false,
             compression: true,
             keys: KeysMode::Optional,
             model_control: ModelControl::Keys,
+            recent: 0,
+            traces: None,
             shards: None,
             body_bytes_max: 64 << 20,
             deadline: Duration::from_secs(10),

@@ -48,6 +48,12 @@ pub(crate) fn call_fault(error: &CallError, models: impl FnOnce() -> Arc<[ModelI
         return unknown_version(&models(), model.as_str(), &version.to_string());
     }
     let mut fault = error.fault();
+    if let CallError::NoNode { model, .. } = error
+        && let Some(why) =
+            models().iter().find(|known| known.name == *model).and_then(|known| known.reason.as_ref())
+    {
+        fault.message = format!("{}: {why}", fault.message);
+    }
     if fault.code == FaultCode::ModelNotFound && !fault.message.starts_with(UNKNOWN_MODEL) {
         fault.message = format!("{UNKNOWN_MODEL}: {}", fault.message);
     }
@@ -115,7 +121,7 @@ pub(crate) struct Refusal {
     message: String,
     executed: Executed,
     retryable: bool,
-    retry_after: Option<Duration>,
+    pub(crate) retry_after: Option<Duration>,
     /// The node of the last try, for the answer's headers.
     pub(crate) node: Option<NodeId>,
     /// Tries made.

@@ -21,10 +21,10 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 pub(crate) struct Flight {
     /// The node that answered, or of the last try.
     #[serde(skip_serializing_if = "Option::is_none")]
-    node: Option<NodeId>,
-    attempts: u8,
-    queue_us: u64,
-    run_us: u64,
+    pub(crate) node: Option<NodeId>,
+    pub(crate) attempts: u8,
+    pub(crate) queue_us: u64,
+    pub(crate) run_us: u64,
     batch: u32,
 }
 

@@ -16,7 +16,7 @@ use serde_json::value::RawValue;
 use crate::{
     jsonrpc::{Call, Document, Outcome},
     rpc::{
-        Params,
+        ById, Invite, OfMember, Params,
         json::{self, Json},
         table::{self, Method, Wire},
         texts,
@@ -73,11 +73,20 @@ fn dispatched(call: &Call<'_>) -> Outcome {
         Method::ModelsLoad | Method::ModelsUnload => drop(params.read::<ChangeParams>()?),
         Method::ModelsStatistics => drop(params.read::<StatisticsParams>()?),
         Method::Jobs(call) => drop(call.request(params.read()?)?),
+        Method::RequestsGet => drop(params.read::<ById>()?),
+        Method::Member(_) => {
+            let _: OfMember = params.read()?;
+        }
+        Method::TokensCreate => drop(params.read::<Invite>()?),
         Method::ModelsList
+        | Method::GatewayActivity
+        | Method::GatewayWatch
+        | Method::RequestsList
         | Method::ClusterMembers
         | Method::ClusterStatus
         | Method::ClusterWatch
         | Method::Health
+        | Method::JobsSubscribe
         | Method::Discover => {}
     }
     json::result(&call.params)

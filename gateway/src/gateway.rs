@@ -1,8 +1,8 @@
 //! One request, from its head to its answer: checked, charged, routed, answered, counted.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
 use hyper::body::{Body as _, Incoming};
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
@@ -21,13 +21,17 @@ use crate::{
     health::{self, ProbeQuery},
     infer, jobs,
     limit::{Allowances, TooSoon},
-    metrics, openai, openapi, pages, predict,
+    metrics, ollama, openai, openapi,
+    page::{self, recent::Record},
+    pages, predict,
     request_context::RequestContext,
+    request_log::Ended,
     rest,
     route::{Endpoint, NO_ROUTE, Operation, Route},
     rpc,
     shared::Shared,
     socket,
+    trace::RequestSpan,
 };
 
 /// One shard's gateway.
@@ -36,7 +40,7 @@ pub(crate) struct Gateway {
     pub(crate) shared: Arc<Shared>,
     /// The order to leave.
     pub(crate) leaving: CancellationToken,
-    /// Connections that left HTTP behind, which the shard waits for at its end.
+    /// Connections that left HTTP behind, and work that outlives its request: the shard waits for them at its end.
     pub(crate) sockets: TaskTracker,
 }
 
@@ -47,6 +51,12 @@ pub(crate) struct RequestState<'a> {
     pub(crate) id: HeaderValue,
     pub(crate) arrived: Instant,
     route: &'static str,
+    /// Whether it has a model run: then it can be among the last requests that are shown.
+    works: bool,
+    /// Its part of its caller's trace.
+    span: Option<RequestSpan>,
+    /// The model that its body names.
+    pub(crate) model: OnceLock<String>,
     /// What is left of the limits that the request was charged to.
     left: Allowances,
     /// Whether the next request on the connection can be read.
@@ -87,12 +97,17 @@ impl Gateway {
             return response;
         }
         let (head, mut body) = request.into_parts();
+        let is_question = head.method.is_safe();
+        let path = head.uri.path().to_owned();
         let mut state = RequestState {
             shared: &self.shared,
             guard,
             id: head::request_id(&head.headers),
             arrived: Instant::now(),
             route: NO_ROUTE,
+            works: false,
+            span: None,
+            model: OnceLock::new(),
             left: Allowances::default(),
             body_read: body.is_end_stream(),
             broken: false,
@@ -102,10 +117,19 @@ impl Gateway {
             finished: false,
         };
         let span = tracing::debug_span!("request", id = ?state.id, path = head.uri.path());
-        let outcome = self.serve(&mut state, head, &mut body, origin).instrument(span).await;
-        let outcome = outcome.map_err(|refusal| refusal.known_so_far(&*self.cluster));
+        let outcome = self.serve(&mut state, head, &path, &mut body, origin).instrument(span).await;
+        let outcome = match outcome {
+            // Work for a model that may still turn up is worth another try. Who asks what there is gets what is known.
+            Err(refusal) if !is_question => Err(refusal.known_so_far(&*self.cluster)),
+            outcome => outcome,
+        };
         if !state.body_read && !state.broken {
             state.body_read = body::skim(&mut body).await;
+        }
+        // By JSON-RPC come calls, too, for which nobody works.
+        let is_work = state.works && outcome.as_ref().map_or(true, |answer| answer.node.is_some());
+        if is_work {
+            self.shared.note(outcome.is_ok(), state.span.as_ref(), || state.record(&path, &outcome));
         }
         state.finish(outcome)
     }
@@ -113,15 +137,23 @@ impl Gateway {
     async fn serve(
         self: &Arc<Self>,
         state: &mut RequestState<'_>,
-        head: Parts,
+        mut head: Parts,
+        path: &str,
         body: &mut Incoming,
         origin: &Origin,
     ) -> Result<Answer, Refusal> {
         head::check(&head, state.guard).inspect_err(|_| state.broken = true)?;
-        let path = head.uri.path().to_owned();
-        let route = Route::find(&head.method, &path)?;
+        let route = Route::find(&head.method, path)?;
         let operation = route.operation;
         state.route = operation.label;
+        state.works = operation.works;
+        if operation.works {
+            let mut traceparent = head::traceparent(&head.headers);
+            state.span = self.shared.trace_request(&mut traceparent);
+            if state.span.is_some() {
+                head::set_traceparent(&mut head.headers, traceparent);
+            }
+        }
         if operation.is_free {
             return Ok(self.free(operation, &head, &state.id));
         }
@@ -179,17 +211,21 @@ impl Gateway {
             Endpoint::RepositoryUnload => {
                 rest::repository_change(&mut ctx, Change::Unload, &target.model).await
             }
+            Endpoint::RepositoryPush => Box::pin(rest::repository_push(&mut ctx, target)).await,
             Endpoint::Logging => rest::logging(&mut ctx).await,
+            Endpoint::SharedMemory(action) => rest::shared_memory(&mut ctx, action).await,
             Endpoint::OpenAiModels => openai::models(&ctx),
             Endpoint::OpenAiModel => openai::model(&ctx, &target.model),
             Endpoint::Embeddings => openai::embeddings(&mut ctx).await,
             Endpoint::ChatCompletions => openai::chat(&mut ctx).await,
             Endpoint::Completions => openai::complete(&mut ctx).await,
+            Endpoint::Ollama(action) => Box::pin(ollama::answer(&mut ctx, action)).await,
             Endpoint::Jobs(action) => {
                 Box::pin(jobs::answer(&mut ctx, action, names_model.then_some(target))).await
             }
             Endpoint::OpenApi => Ok(openapi::document()),
             Endpoint::Docs => Ok(openapi::page()),
+            Endpoint::Page => page::file(&ctx.head),
             Endpoint::Live | Endpoint::Ready | Endpoint::Health | Endpoint::Metrics => {
                 Ok(self.free(operation, &ctx.head, &ctx.state.id))
             }
@@ -206,7 +242,8 @@ impl Gateway {
                 let web = self.shared.tls.as_ref().map(|tls| tls.left(self.shared.clock.now()));
                 let tries = (self.cluster.tries(), self.cluster.panic());
                 let own = (self.cluster.membership(), self.cluster.trust());
-                let text = self.shared.metrics.text(members, &models, tries, own, web);
+                let jobs = self.shared.jobs().map(|jobs| (jobs.brokers(), jobs.engine())).unwrap_or_default();
+                let text = self.shared.metrics.text(members, &models, tries, own, web, jobs);
                 if metrics::wants_plain(&head.headers) {
                     Answer::text(StatusCode::OK, metrics::PLAIN, metrics::plain(&text))
                 } else {
@@ -236,6 +273,16 @@ impl Gateway {
 }
 
 impl RequestState<'_> {
+    /// What became of it, for those who look for it later.
+    fn record(&self, path: &str, outcome: &Result<Answer, Refusal>) -> Record {
+        let of_path = || Route::find(&Method::POST, path).ok()?.model().map(str::to_owned);
+        let flight = outcome.as_ref().map_or_else(Refusal::flight, |answer| answer.flight);
+        let ended = outcome.as_ref().map_or_else(Ended::from, |answer| Ended::well(answer.status));
+        let id = self.id.to_str().unwrap_or_default().to_owned();
+        let model = self.model.get().cloned().or_else(of_path);
+        Record::new(self.shared, (id, self.route, self.arrived), model, flight, &ended)
+    }
+
     /// Writes the head of the answer, and counts it.
     fn finish(mut self, outcome: Result<Answer, Refusal>) -> Response<OutBody> {
         self.finished = true;

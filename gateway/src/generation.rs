@@ -18,7 +18,7 @@ use bytes::Bytes;
 use lineside_client::{CallError, TextCall, TextStream};
 use lineside_wire::{
     CallContext, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, LoadReport, ModelInfo,
-    ModelName, ModelState, NodeId, RunReport, TextModel,
+    ModelName, ModelState, NodeId, RunReport, TextModel, ToolCall,
 };
 use tokio::time::Instant;
 
@@ -32,15 +32,18 @@ use crate::{
 
 pub(crate) use conversation::Conversations;
 pub(crate) use fields::answer as answer_fields;
-pub(crate) use request::{Prompt, TextOptions};
+pub(crate) use request::{Prompt, Stops, TextOptions};
 
 use conversation::Conversation;
+use request::Document;
 
 /// A text that is asked for.
 pub(crate) struct TextRequest {
     pub(crate) params: GenerateParams,
     prompt: Bytes,
     conversation: Option<Conversation>,
+    /// Whether the answer must keep to something that only some nodes can.
+    has_schema: bool,
     /// Texts that a node writes at once.
     rows: u32,
 }
@@ -95,22 +98,23 @@ impl TextRequest {
         prompt: &Prompt<'_>,
     ) -> Result<Self, Fault> {
         let version = has_version.then_some(model.version);
+        let document = Document::new(prompt, options);
         let params = options.params(model.name.clone(), version)?;
+        let params = GenerateParams { tool_calls: document.has_tools(), ..params };
         let conversation = prompt.messages().and_then(|messages| Conversation::of(&model.name, messages));
-        Ok(Self { params, prompt: prompt.document(), conversation, rows: text.rows })
+        let has_schema = document.has_schema();
+        Ok(Self { params, prompt: document.json(), conversation, has_schema, rows: text.rows })
     }
 
     /// One that a program has put together, whose prompt is behind its params.
     pub(crate) fn forwarded(params: GenerateParams, prompt: Bytes, models: &[ModelInfo]) -> Self {
-        #[derive(serde::Deserialize)]
-        struct Chat<'a> {
-            #[serde(borrow)]
-            messages: &'a serde_json::value::RawValue,
-        }
-        let chat = serde_json::from_slice::<Chat<'_>>(&prompt).ok();
-        let conversation = chat.and_then(|chat| Conversation::of(&params.model, chat.messages.get()));
+        // What cannot be read, the node will tell.
+        let document = serde_json::from_slice::<Document<'_>>(&prompt).unwrap_or_default();
+        let conversation =
+            document.messages.and_then(|messages| Conversation::of(&params.model, messages.get()));
+        let has_schema = document.has_schema();
         let rows = find(models, Some(params.model.as_str()), None).map_or(0, |(_, text)| text.rows);
-        Self { params, prompt, conversation, rows }
+        Self { params, prompt, conversation, has_schema, rows }
     }
 
     /// The same once more, as another of several answers.
@@ -120,6 +124,7 @@ impl TextRequest {
             params: GenerateParams { seed, ..self.params.clone() },
             prompt: self.prompt.clone(),
             conversation: self.conversation.clone(),
+            has_schema: self.has_schema,
             rows: self.rows,
         }
     }
@@ -138,40 +143,56 @@ pub(crate) struct RunningText {
 }
 
 impl Shared {
-    /// How long a text's next token is waited for, where a request names `timeout`.
-    pub(crate) fn patience(&self, timeout: Option<Duration>) -> Duration {
-        let config = self.config();
-        timeout.unwrap_or(config.deadline).min(config.deadline_max)
-    }
-
-    /// Begins a text, and waits for its first token. It keeps its place until its end, where it has one of its own.
+    /// Begins a text, and waits for its first token: longer behind a long prompt, unless the request names a `timeout`. It
+    /// keeps its place until its end, where it has one of its own.
     pub(crate) async fn generate(
         self: &Arc<Self>,
         cluster: &dyn Cluster,
         place: Option<HeldPlace>,
         request: TextRequest,
-        patience: Duration,
-        context: CallContext,
+        timeout: Option<Duration>,
+        mut context: CallContext,
     ) -> Result<RunningText, (CallError, Fault)> {
-        let TextRequest { params, prompt, conversation, rows } = request;
+        let TextRequest { params, prompt, conversation, has_schema, rows } = request;
+        let config = self.config();
+        let patience = timeout.unwrap_or(config.deadline).min(config.deadline_max);
+        drop(config);
         let model = params.model.clone();
         let pending = self.metrics.pending(&model);
         let known = conversation.as_ref().and_then(|conversation| self.conversations.find(conversation));
         let known_at = known.map(|node| (node, rows));
         let begun = Instant::now();
-        let call = TextCall { params, prompt, patience, context, known_at };
+        let span = self.trace_call(model.as_str(), &mut context);
+        let call = TextCall {
+            params,
+            prompt,
+            patience,
+            waits_for_reading: timeout.is_none(),
+            context,
+            known_at,
+            has_schema,
+        };
         match cluster.generate(call).await {
-            Ok(stream) => Ok(RunningText {
-                stream,
-                shared: Arc::clone(self),
-                model,
-                begun,
-                conversation: conversation.map(|conversation| (conversation, String::new())),
-                _place: place,
-                _pending: pending,
-            }),
+            Ok(stream) => {
+                // Until its first token: how long it becomes is its reader's affair, too.
+                if let Some(span) = span {
+                    self.traced_text(span, stream.node, stream.attempts);
+                }
+                Ok(RunningText {
+                    stream,
+                    shared: Arc::clone(self),
+                    model,
+                    begun,
+                    conversation: conversation.map(|conversation| (conversation, String::new())),
+                    _place: place,
+                    _pending: pending,
+                })
+            }
             Err(error) => {
                 let fault = known_so_far(cluster, call_fault(&error, || cluster.models()));
+                if let Some(span) = span {
+                    self.traced_failure(span, &error, &fault);
+                }
                 self.metrics.inferred(Some(&model), Outcome::Failed(fault.code, error.attempts()));
                 tracing::debug!(%model, code = fault.code.name(), %error, "a text did not begin");
                 Err((error, fault))
@@ -224,6 +245,7 @@ impl RunningText {
         let mut whole = WholeText::default();
         while let Some(item) = self.next().await? {
             whole.text.push_str(&item.text);
+            whole.tool_calls.extend_from_slice(&item.tool_calls);
             if let Some(end) = item.end {
                 whole.end = Some(end);
             } else {
@@ -254,6 +276,8 @@ impl RunningText {
 #[derive(Default)]
 pub(crate) struct WholeText {
     pub(crate) text: String,
+    /// The tools that the model calls.
+    pub(crate) tool_calls: Vec<ToolCall>,
     /// Its tokens, in their order.
     pub(crate) tokens: Vec<GeneratedItem>,
     /// Why it ended; a text without an end is an error before this is made.
@@ -267,7 +291,7 @@ mod tests {
     use super::*;
 
     fn model(name: &str, is_text: bool) -> ModelInfo {
-        let text = is_text.then_some(TextModel { context: 100, rows: 8, token_bytes: 1, chats: true });
+        let text = is_text.then_some(TextModel { context: 100, rows: 8, ..TextModel::default() });
         let engine = Some(Box::new(EngineInfo { text, ..EngineInfo::default() }));
         ModelInfo { engine, ..testing::model(name, ModelState::Ready) }
     }

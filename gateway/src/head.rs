@@ -188,6 +188,13 @@ pub(crate) fn traceparent(headers: &HeaderMap) -> Option<String> {
     valid_traceparent(headers.get(TRACEPARENT)?.to_str().ok()?)
 }
 
+/// Puts another trace in place of the client's.
+pub(crate) fn set_traceparent(headers: &mut HeaderMap, traceparent: Option<String>) {
+    if let Some(value) = traceparent.and_then(|text| HeaderValue::try_from(text).ok()) {
+        headers.insert(TRACEPARENT, value);
+    }
+}
+
 /// A text as a trace, when it is one: `version-trace-parent-flags` in hexadecimal digits.
 pub(crate) fn valid_traceparent(text: &str) -> Option<String> {
     let lengths = [2, 32, 16, 2];

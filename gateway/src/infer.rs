@@ -14,7 +14,7 @@ use crate::{
     errors::{Refusal, unknown_model},
     explain::Flight,
     generation, head,
-    oip::{self, InferRequest, Wants},
+    oip::{self, Beside, InferRequest, Wants},
     request_context::RequestContext,
     route::Target,
     shared::{Shared, has_run},
@@ -194,10 +194,11 @@ async fn read(
         None => std::mem::take(&mut body),
     };
     let json_bytes = json.len();
+    let beside = Beside { binary: detached(body), memory: ctx.shared_memory() };
     let mut own_room = room.split();
     let parse = move || {
         let parsed = text::utf8(json, &mut own_room).map(|json| {
-            let request = oip::parse(&json, detached(body), model, version);
+            let request = oip::parse(&json, beside, model, version);
             (request, json)
         });
         (parsed, own_room)

@@ -20,7 +20,7 @@
 //!
 //! `jobs` takes any of them for later, and runs it through the same files.
 //!
-//! `openapi` and `discover` tell clients of all that; `pages` keeps web pages of other hosts out; `codec` unpacks and
+//! `page` is for people: what they see in a browser. `openapi` and `discover` tell clients of all that; `pages` keeps web pages of other hosts out; `codec` unpacks and
 //! packs bodies; `text` takes them in other encodings; `explain` and `metrics` tell what became of a request.
 //!
 //! Limits, each with its reason where it is set: [`GatewayConfig`]. Tensors that come or go as binary data are
@@ -49,30 +49,41 @@ mod generation;
 mod grpc;
 mod head;
 mod health;
+mod http_exchange;
 mod infer;
 mod jobs;
 mod jsonrpc;
 mod limit;
 mod metrics;
 mod oip;
+mod ollama;
 mod openai;
 mod openapi;
+mod page;
 mod pages;
 mod predict;
 mod proxies;
 mod quic;
 mod request_context;
+mod request_log;
 mod rest;
+mod rfc3339;
 mod route;
 mod rpc;
 mod server;
 mod shared;
+mod shared_memory;
 mod socket;
 mod task;
 mod text;
 mod tls;
+mod trace;
 
-pub use cluster::{Change, Cluster, LogControl, MembershipReport, Sessions, TrustReport};
+pub use auth::LOGIN_LIFETIME;
+pub use cluster::{
+    Change, Cluster, Invitation, LogControl, MembershipReport, ModelUpload, Order, PushedModel, Sessions,
+    TrustReport,
+};
 pub use config::{GatewayConfig, KeysMode, ModelControl, Tls};
 pub use errors::status;
 pub use health::Check;

@@ -4,6 +4,7 @@
 //! model is named only once the cluster has shown that it has it. Counting takes no lock but a shared one for a
 //! model's name.
 
+mod brokers;
 mod cluster;
 mod http;
 mod inferences;
@@ -18,7 +19,9 @@ use std::{
     time::Duration,
 };
 
+use lineside_brokers::BrokerStatus;
 use lineside_client::{Panic, TryCounts};
+use lineside_jobs::EngineStatus;
 use lineside_wire::{MembersResult, ModelInfo, ModelName};
 use prometheus_client::{
     encoding::text,
@@ -29,7 +32,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-pub(crate) use inferences::{Outcome, Pending};
+pub(crate) use inferences::{Outcome, Pending, STEPS, Totals, longest};
 pub(crate) use plain::{CONTENT_TYPE as PLAIN, plain, wants_plain};
 pub(crate) use refused::Reason;
 
@@ -57,6 +60,7 @@ pub(crate) struct Metrics {
     pub(crate) handshakes_failed: Counter,
     sockets: Gauge<i64, AtomicI64>,
     pub(crate) socket_messages: Counter,
+    pub(crate) spans_dropped: Counter,
 }
 
 /// Counts one WebSocket until it is dropped.
@@ -95,6 +99,9 @@ impl Default for Metrics {
         r.register("lineside_websockets", "Open WebSockets", sockets.clone());
         let help = "Messages that came over WebSockets";
         r.register("lineside_websocket_messages", help, socket_messages.clone());
+        let spans_dropped = Counter::default();
+        let help = "Spans of traces that the collector did not get";
+        r.register("lineside_trace_spans_dropped", help, spans_dropped.clone());
         Self {
             registry,
             http,
@@ -107,6 +114,7 @@ impl Default for Metrics {
             handshakes_failed,
             sockets,
             socket_messages,
+            spans_dropped,
         }
     }
 }
@@ -152,6 +160,16 @@ impl Metrics {
         self.failovers.inc_by(attempts.saturating_sub(1));
     }
 
+    /// Counts what a model said of a part.
+    pub(crate) fn judged(&self, model: &ModelName, verdict: &str) {
+        self.inferences.judge(model, verdict);
+    }
+
+    /// What each model has done so far.
+    pub(crate) fn totals(&self) -> Vec<(ModelName, Totals)> {
+        self.inferences.totals()
+    }
+
     /// All of it as text, with the cluster as it is now. `web` is the time that is left of the certificate for HTTPS:
     /// none where there is no HTTPS, and zero where there is no certificate for it yet.
     pub(crate) fn text(
@@ -161,8 +179,16 @@ impl Metrics {
         (tries, panic): (Option<TryCounts>, Option<Panic>),
         (membership, trust): (Option<MembershipReport>, Option<TrustReport>),
         web: Option<Duration>,
+        (brokers, engine): (Vec<BrokerStatus>, Option<EngineStatus>),
     ) -> String {
         let mut now = Registry::default();
+        if let Some(engine) = engine {
+            let help = "Whether jobs are copied to other machines";
+            now.register("lineside_jobs_copied", help, ConstGauge::new(i64::from(engine.is_up)));
+        }
+        if !brokers.is_empty() {
+            now.register_collector(Box::new(brokers::Snapshot(brokers)));
+        }
         if let Some(left) = web {
             let help = "Time until the certificate for HTTPS ends; 0 while there is none";
             let left = i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
@@ -225,12 +251,24 @@ mod tests {
             disagreements: vec![("down_and_answers", 2), ("alive_and_fails", 0)],
             rejected: vec![("foreign_cluster_record", 7)],
         };
+        let camera = BrokerStatus {
+            name: "camera-4".to_owned(),
+            kind: lineside_brokers::Kind::Folder,
+            model: "surface".to_owned(),
+            is_connected: true,
+            problem: None,
+            taken: 3,
+            refused: 1,
+            answered: 2,
+            unwanted: 0,
+        };
         metrics.text(
             members,
             &[],
             (Some(tries), Some(Panic { is_on: true, leases: 4 })),
             (Some(membership), Some(trust)),
             Some(Duration::from_secs(80)),
+            (vec![camera], Some(EngineStatus { is_up: true, ..EngineStatus::default() })),
         )
     }
 
@@ -279,6 +317,10 @@ mod tests {
             "lineside_membership_disagreements_total{kind=\"down_and_answers\"} 2",
             "lineside_discovery_rejected_total{reason=\"foreign_cluster_record\"} 7",
             "lineside_web_certificate_expiry_seconds 80",
+            "lineside_jobs_copied 1",
+            "lineside_broker_up{broker=\"camera-4\"} 1",
+            "lineside_broker_messages_total{broker=\"camera-4\",result=\"refused\"} 1",
+            "lineside_broker_answers_total{broker=\"camera-4\",result=\"confirmed\"} 2",
             "lineside_rate_limited_total{limit=\"model\"} 1",
             "lineside_rate_limited_total{limit=\"client\"} 0",
             "lineside_callers_refused_total{reason=\"no_key\"} 1",

@@ -19,6 +19,7 @@ use crate::{
     answer::Answer,
     body::detached,
     errors::Refusal,
+    page::recent::Picture,
     request_context::RequestContext,
     route::Target,
     task::{self, Done, Errand},
@@ -55,6 +56,8 @@ pub(crate) async fn answer(ctx: &mut RequestContext<'_, '_>, target: &Target<'_>
     let too_long = |_| Fault::new(FaultCode::LimitExceeded, "the image is longer than 4 GiB");
     let length = u32::try_from(image.len()).map_err(too_long)?.to_le_bytes();
     room.grow(length.len())?;
+    let kept_max = ctx.shared().config().recent;
+    let kept = (kept_max > 0).then(|| image.clone());
     let errand = Errand {
         model: found.name.clone(),
         // Left to the nodes unless the client named one: the list may be a moment old.
@@ -67,7 +70,28 @@ pub(crate) async fn answer(ctx: &mut RequestContext<'_, '_>, target: &Target<'_>
     };
     drop(models);
     let done = errand.run(ctx, room).await?;
-    written(done, only_verdict)
+    let (document, prediction) = match document(&done) {
+        Ok(read) => read,
+        Err(fault) => return Err(done.refused(fault)),
+    };
+    if let Some(word) = &prediction.verdict {
+        ctx.shared().metrics.judged(&done.model, word);
+    }
+    if let Some(image) = kept {
+        let id = ctx.state.id.to_str().unwrap_or_default().to_owned();
+        let answer = String::from_utf8_lossy(document).into_owned();
+        let picture = Picture { id, path: ctx.head.uri.path().to_owned(), image, answer };
+        ctx.shared().recent.keep(picture, kept_max as usize);
+    }
+    let body = if only_verdict {
+        verdict(&done, prediction).map(|word| (TEXT, word))
+    } else {
+        Ok(("application/json", whole(&done, document)))
+    };
+    match body {
+        Ok((content_type, body)) => done.answer(content_type, body),
+        Err(fault) => Err(done.refused(fault)),
+    }
 }
 
 /// What a body is, as its head says.
@@ -223,18 +247,6 @@ struct Front<'a> {
     model_version: lineside_wire::ModelVersion,
 }
 
-fn written(done: Done, only_verdict: bool) -> Result<Answer, Refusal> {
-    let body = if only_verdict {
-        verdict(&done).map(|word| (TEXT, word))
-    } else {
-        whole(&done).map(|json| ("application/json", json))
-    };
-    match body {
-        Ok((content_type, body)) => done.answer(content_type, body),
-        Err(fault) => Err(done.refused(fault)),
-    }
-}
-
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The node's document, and what it says of the verdict. It is known to be a JSON object.
@@ -249,8 +261,8 @@ fn document(done: &Done) -> Result<(&[u8], Prediction), Fault> {
     Ok((document, prediction.ok_or_else(|| done.broken("its prediction is no JSON object"))?))
 }
 
-fn verdict(done: &Done) -> Result<Vec<u8>, Fault> {
-    let verdict = document(done)?.1.verdict.ok_or_else(|| {
+fn verdict(done: &Done, prediction: Prediction) -> Result<Vec<u8>, Fault> {
+    let verdict = prediction.verdict.ok_or_else(|| {
         let text = format!(
             "the model {} version {} gives no verdict: write a section [predict.verdict] into its model.toml, or ask for JSON",
             done.model, done.version
@@ -261,8 +273,7 @@ fn verdict(done: &Done) -> Result<Vec<u8>, Fault> {
 }
 
 /// The node's document with the model before it. Its numbers stay as the node wrote them.
-fn whole(done: &Done) -> Result<Vec<u8>, Fault> {
-    let (document, _) = document(done)?;
+fn whole(done: &Done, document: &[u8]) -> Vec<u8> {
     let front = Front { model_name: done.model.as_str(), model_version: done.version };
     let mut json = serde_json::to_vec(&front).expect("names and numbers are JSON");
     let members = document[1..].trim_ascii_start();
@@ -272,7 +283,7 @@ fn whole(done: &Done) -> Result<Vec<u8>, Fault> {
         json.push(b',');
     }
     json.extend_from_slice(members);
-    Ok(json)
+    json
 }
 
 #[cfg(test)]

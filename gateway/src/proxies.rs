@@ -2,7 +2,9 @@
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
-use http::{HeaderMap, HeaderName};
+use http::{HeaderMap, HeaderName, header};
+
+use crate::shared::Shared;
 
 /// Where proxies write for whom they ask, the nearest to us last.
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -108,6 +110,16 @@ fn hop(entry: &[u8]) -> Option<IpAddr> {
     let in_brackets = || text.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
     let address: Option<IpAddr> = text.parse().ok().or_else(with_port).or_else(in_brackets);
     address.map(|address| address.to_canonical())
+}
+
+impl Shared {
+    /// Whether a request comes from a program on this machine. A proxy here speaks for others.
+    pub(crate) fn is_from_here(&self, from: IpAddr, headers: &HeaderMap) -> bool {
+        let from = from.to_canonical();
+        (from.is_loopback() || from == self.config().http.ip())
+            && !headers.contains_key(FORWARDED_FOR)
+            && !headers.contains_key(header::FORWARDED)
+    }
 }
 
 #[cfg(test)]

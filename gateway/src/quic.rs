@@ -6,19 +6,23 @@ use bytes::Bytes;
 use lineside_client::InferCall;
 use lineside_mesh::{Incoming, NotSent, Served, Service};
 use lineside_wire::{
-    Empty, Fault, FaultCode, GenerateParams, InferParams, PayloadBuilder, decode_part, method,
+    CallContext, Empty, Fault, FaultCode, GenerateParams, InferParams, PayloadBuilder, decode_part, method,
 };
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     Cluster,
     auth::{Caller, Cost},
+    explain::Flight,
     gateway::Gateway,
     generation::TextRequest,
-    head::AFFINITY_BYTES_MAX,
+    head::{AFFINITY_BYTES_MAX, new_request_id},
     jobs,
     limit::Allowances,
+    request_log::LoggedRequest,
+    route,
     rpc::{
         self, Given, Params, RpcCall, Work,
         table::{self, Row, Wire},
@@ -117,19 +121,26 @@ impl GatewayRpc {
                 return reply.fail(&Fault::new(FaultCode::InvalidParams, text), None);
             }
             context.affinity = shared.affinity(&caller, context.affinity);
+            let mut logged = logged(&shared, params.model.as_str(), call.arrived, &mut context);
             let call = InferCall { params, payload, deadline, context };
             match shared.infer(&*cluster, call).await {
                 Ok((answer, _room)) => {
+                    logged.flight = Some(Flight::from(&answer.report));
+                    logged.end_as(&shared, Ok(()));
                     let mut payload = PayloadBuilder::new();
                     payload.push(answer.payload);
                     reply.answer(&answer.result, Some(&answer.report), payload);
                 }
-                Err((_, fault)) => reply.fail(&fault, None),
+                Err((error, fault)) => {
+                    logged.flight = Some(Flight::failed(error.node(), error.attempts()));
+                    logged.end_as::<()>(&shared, Err(&fault));
+                    reply.fail(&fault, None);
+                }
             }
         }))
     }
 
-    fn generate(&self, call: Incoming, caller: Caller, row: &'static Row) -> Served {
+    fn generate(&self, mut call: Incoming, caller: Caller, row: &'static Row) -> Served {
         let cluster = Arc::clone(&self.cluster);
         let shared = Arc::clone(&self.shared);
         Served::Later(Box::pin(async move {
@@ -143,18 +154,26 @@ impl GatewayRpc {
                 let cost = Cost { calls: 0, bytes: call.payload.len() as u64, model: Some(model) };
                 shared.charge(&*cluster, &caller, cost, &mut Allowances::default())?;
                 let place = shared.enter_held(caller.charged)?;
-                Ok((place, TextRequest::forwarded(params, call.payload, &cluster.models())))
+                let logged = logged(&shared, model, call.arrived, &mut call.context);
+                let (params, prompt) = params.received(call.payload)?;
+                Ok((place, logged, TextRequest::forwarded(params, prompt, &cluster.models())))
             });
-            let (place, request) = match request {
+            let (place, mut logged, request) = match request {
                 Ok(request) => request,
                 Err(fault) => return reply.fail(&fault, None),
             };
-            let patience = shared.patience(call.deadline.map(|deadline| deadline - call.arrived));
-            let begun = shared.generate(&*cluster, Some(place), request, patience, call.context).await;
+            let timeout = call.deadline.map(|deadline| deadline - call.arrived);
+            let begun = shared.generate(&*cluster, Some(place), request, timeout, call.context).await;
             let mut text = match begun {
                 Ok(text) => text,
-                Err((_, fault)) => return reply.fail(&fault, None),
+                Err((error, fault)) => {
+                    logged.flight = Some(Flight::failed(error.node(), error.attempts()));
+                    logged.end_as::<()>(&shared, Err(&fault));
+                    return reply.fail(&fault, None);
+                }
             };
+            logged.flight = Some(Flight::failed(Some(text.node()), text.attempts()));
+            logged.end_as(&shared, Ok(()));
             loop {
                 match text.next().await {
                     Ok(Some(item)) => match reply.item(&item, PayloadBuilder::new()).await {
@@ -194,6 +213,16 @@ impl GatewayRpc {
     }
 }
 
+/// An inference that a peer asks for. It has no id but that of its trace.
+fn logged(shared: &Shared, model: &str, arrived: Instant, context: &mut CallContext) -> LoggedRequest {
+    let of_trace = context.traceparent.as_deref().and_then(|text| text.split('-').nth(1)).map(str::to_owned);
+    let id = of_trace.unwrap_or_else(|| new_request_id().to_str().unwrap_or_default().to_owned());
+    let mut logged = LoggedRequest::new(id, route::QUIC, arrived);
+    logged.is_for(model);
+    context.traceparent = logged.trace(shared, context.traceparent.take());
+    logged
+}
+
 fn finish(call: Incoming, outcome: Result<Given, Fault>) {
     match outcome {
         Ok(given) => call.reply.answer(&given, None, PayloadBuilder::new()),
@@ -214,6 +243,7 @@ impl Service for GatewayRpc {
             Ok((RpcCall::Query(query), ..)) => Ok(rpc::answer_query(&*self.cluster, &self.shared, &query)),
             Ok((RpcCall::Work(work), _, caller)) => return self.work(call, &caller, work),
             Ok((RpcCall::Jobs(request), _, caller)) => return self.jobs(call, caller, request),
+            Ok((RpcCall::Ready(given), ..)) => Ok(*given),
             Ok((RpcCall::Infer, row, caller)) => return self.infer(call, caller, row),
             Ok((RpcCall::Generate, row, caller)) => return self.generate(call, caller, row),
             Ok((RpcCall::Watch | RpcCall::Discover, row, _)) => Err(table::unserved(row)),

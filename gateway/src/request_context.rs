@@ -13,13 +13,14 @@ use crate::{
     auth::{Caller, Cost, Origin, Permission},
     body::{self, BodyLimits, Reserved},
     codec, describe,
-    errors::Refusal,
+    errors::{Refusal, shown_name},
     gateway::{Gateway, RequestState},
     head,
     jobs::Acting,
     limit::TooSoon,
     route::Target,
     shared::{Place, Shared, shorter},
+    shared_memory::Access,
     text,
 };
 
@@ -126,7 +127,19 @@ impl RequestContext<'_, '_> {
     /// # Errors
     /// `PERMISSION_DENIED`.
     pub(crate) fn may(&self, permission: Permission, model: Option<&str>) -> Result<(), Fault> {
+        if let Some(model) = model {
+            let _the_first_stays = self.state.model.set(shown_name(model));
+        }
         self.gateway.shared.may(&self.caller, permission, model)
+    }
+
+    /// What the request may take of shared memory.
+    pub(crate) fn shared_memory(&self) -> Access {
+        // It runs later, and from this machine, wherever it came from.
+        if self.head.extensions.get::<Acting>().is_some() {
+            return Err("shared memory is not supported in jobs: send the tensor with the request");
+        }
+        self.gateway.shared.shared_memory(self.origin.address, &self.head.headers)
     }
 
     /// Charges more of the caller, after the one call that every request pays at the gateway.

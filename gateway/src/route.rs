@@ -5,11 +5,13 @@
 
 mod infer;
 mod jobs;
+mod memory;
 mod models;
+mod ollama;
 mod operation;
 mod server;
 
-use std::{borrow::Cow, sync::LazyLock};
+use std::{borrow::Cow, collections::HashMap, sync::LazyLock};
 
 use http::{Method, StatusCode};
 use percent_encoding::percent_decode_str;
@@ -17,9 +19,10 @@ use percent_encoding::percent_decode_str;
 use crate::{
     errors::{Refusal, shown_name},
     jobs::Action,
+    ollama as ollama_api,
 };
 use operation::{BINARY, EVENTS, FORM, JSON, TEXT};
-pub(crate) use operation::{Content, Operation};
+pub(crate) use operation::{Content, Operation, Verb};
 
 /// What answers a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +36,7 @@ pub(crate) enum Endpoint {
     Completions,
     OpenAiModels,
     OpenAiModel,
+    Ollama(ollama_api::Action),
     Jobs(Action),
     Rpc,
     RpcSocket,
@@ -44,6 +48,7 @@ pub(crate) enum Endpoint {
     RepositoryIndex,
     RepositoryLoad,
     RepositoryUnload,
+    RepositoryPush,
     /// The process answers, whatever the cluster does.
     Live,
     /// New work is taken; check by check with `?verbose`.
@@ -53,13 +58,26 @@ pub(crate) enum Endpoint {
     Metrics,
     ServerMetadata,
     Logging,
+    SharedMemory(MemoryAction),
     OpenApi,
     Docs,
+    /// The page for people, and its files.
+    Page,
+}
+
+/// What is asked of regions of shared memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MemoryAction {
+    Status,
+    Register,
+    Unregister,
 }
 
 /// The table, in the order of the document.
 pub(crate) fn operations() -> impl Iterator<Item = &'static Operation> {
-    infer::OPERATIONS.iter().chain(jobs::OPERATIONS).chain(models::OPERATIONS).chain(server::OPERATIONS)
+    let of_work =
+        infer::OPERATIONS.iter().chain(ollama::OPERATIONS).chain(jobs::OPERATIONS).chain(models::OPERATIONS);
+    of_work.chain(memory::OPERATIONS).chain(server::OPERATIONS)
 }
 
 /// The label of requests that no route takes.
@@ -67,6 +85,13 @@ pub(crate) const NO_ROUTE: &str = "none";
 
 /// The label of gRPC calls.
 pub(crate) const GRPC: &str = "grpc";
+
+/// The labels of JSON-RPC over HTTP and over WebSocket.
+pub(crate) const RPC: &str = "rpc";
+pub(crate) const RPC_SOCKET: &str = "rpc_socket";
+
+/// What stands in place of a label for calls over QUIC, which the metrics of HTTP do not count.
+pub(crate) const QUIC: &str = "quic";
 
 /// Every label in metrics: a closed set, whatever paths are asked for.
 pub(crate) static LABELS: LazyLock<Vec<&str>> = LazyLock::new(|| {
@@ -98,11 +123,14 @@ impl<'a> Route<'a> {
         {
             return Err(moved(&decoded(model)));
         }
-        let (label, target) = at(path).ok_or_else(|| {
+        let (first, target) = at(path).ok_or_else(|| {
             let text = "there is nothing at this path; GET /docs tells what is served";
             Refusal::new(StatusCode::NOT_FOUND, "NOT_FOUND", text)
         })?;
-        let here = || operations().filter(|operation| operation.label == label);
+        if first.verb.takes(method) {
+            return Ok(Self { operation: first, target });
+        }
+        let here = || operations().filter(|operation| operation.label == first.label);
         match here().find(|operation| operation.verb.takes(method)) {
             Some(operation) => Ok(Self { operation, target }),
             None => {
@@ -118,16 +146,27 @@ impl<'a> Route<'a> {
     }
 }
 
-/// The label of what is at a path, and what the path names.
-fn at(path: &str) -> Option<(&'static str, Option<Target<'_>>)> {
+/// The first row of each path that names nothing: most requests are for others, and need not be compared with each.
+static FIXED: LazyLock<HashMap<&str, &Operation>> = LazyLock::new(|| {
+    let mut rows = HashMap::new();
+    for operation in operations() {
+        for path in operation.paths.iter().filter(|path| !path.contains('{')) {
+            rows.entry(*path).or_insert(operation);
+        }
+    }
+    rows
+});
+
+/// The first row of what is at a path, and what the path names.
+fn at(path: &str) -> Option<(&'static Operation, Option<Target<'_>>)> {
     let path = path.strip_suffix('/').filter(|shorter| shorter.len() > 1).unwrap_or(path);
     // A path that is written out goes before one with a parameter: `/v2/models/stats` is about no model named stats.
-    if let Some(operation) = operations().find(|operation| operation.paths.contains(&path)) {
-        return Some((operation.label, None));
+    if let Some(operation) = FIXED.get(path) {
+        return Some((operation, None));
     }
     operations().find_map(|operation| {
         let target = operation.paths.iter().find_map(|template| named(template, path))?;
-        Some((operation.label, target))
+        Some((operation, target))
     })
 }
 
@@ -142,13 +181,19 @@ fn named<'a>(template: &str, path: &'a str) -> Option<Option<Target<'a>>> {
             "{model}" => model = Some(part),
             "{version}" => version = Some(part),
             // There is one repository, whatever clients call it, and one owner. An id is read where it is needed.
-            "{repository}" | "{owner}" | "{id}" => {}
+            "{repository}" | "{owner}" | "{id}" | "{region}" | "{file}" => {}
             _ if wanted == part => {}
             _ => return None,
         }
     }
     let target = |model| Target { model: decoded(model), version: version.map(decoded) };
     parts.next().is_none().then(|| model.map(target))
+}
+
+/// The region of shared memory that a path names.
+pub(crate) fn region_of(path: &str) -> Option<Cow<'_, str>> {
+    let mut parts = path.split('/').skip_while(|part| *part != "region").skip(1);
+    parts.next().map(decoded)
 }
 
 /// The model of a path that the first protocol of KServe and TensorFlow Serving has for its inferences.
@@ -187,7 +232,9 @@ mod tests {
     fn each_path_leads_where_it_should_with_and_without_a_slash_at_the_end() {
         for (method, path, endpoint, target) in [
             (Method::GET, "/livez", Endpoint::Live, " "),
-            (Method::GET, "/", Endpoint::Docs, " "),
+            (Method::GET, "/", Endpoint::Page, " "),
+            (Method::GET, "/page/main.js", Endpoint::Page, " "),
+            (Method::GET, "/docs", Endpoint::Docs, " "),
             (Method::HEAD, "/v2", Endpoint::ServerMetadata, " "),
             (Method::GET, "/v2/models", Endpoint::Models, " "),
             (Method::GET, "/v2/models/add", Endpoint::ModelMetadata, "add "),
@@ -220,9 +267,12 @@ mod tests {
                     .replace("{version}", "1")
                     .replace("{repository}", "main")
                     .replace("{owner}", "plant")
-                    .replace("{id}", "4711");
+                    .replace("{id}", "4711")
+                    .replace("{region}", "input")
+                    .replace("{file}", "main.js");
                 assert!(!path.contains('{'), "{template} has a parameter that nobody reads");
-                let method = if operation.verb.takes(&Method::GET) { Method::GET } else { Method::POST };
+                let methods = [Method::GET, Method::POST, Method::PUT, Method::DELETE];
+                let method = methods.into_iter().find(|method| operation.verb.takes(method)).expect("a verb");
                 let found = Route::find(&method, &path).map(|route| route.operation.id);
                 assert_eq!(found.ok(), Some(operation.id), "{template}");
             }

@@ -8,21 +8,25 @@ pub(crate) mod texts;
 
 use std::time::Duration;
 
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use http::Request;
 use lineside_wire::{
-    ChangeParams, ChangeResult, ClusterStatus, Fault, Health, MembersResult, ModelInfo, ModelName,
-    ModelParams, ModelsResult, StatisticsParams, StatisticsResult,
+    ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Empty, Fault, FaultCode, Health,
+    MembersResult, ModelInfo, ModelName, ModelParams, ModelsResult, NodeId, Role, StatisticsParams,
+    StatisticsResult,
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use crate::{
-    Change, Cluster,
+    Change, Cluster, Invitation, Order,
     auth::{Caller, Permission},
     describe,
     errors::known_so_far,
     oip,
+    page::recent::Record,
     shared::{Shared, in_time},
 };
 use table::{Method, Row};
@@ -53,6 +57,8 @@ pub(crate) enum RpcCall {
     Discover,
     /// What the same call is over HTTP.
     Jobs(Request<Bytes>),
+    /// Answered already.
+    Ready(Box<Given>),
 }
 
 #[derive(Debug)]
@@ -61,10 +67,16 @@ pub(crate) enum Query {
     ClusterMembers,
     ClusterStatus,
     Health,
+    Activity,
+    /// Those with a greater number.
+    Requests(u64),
 }
 
 #[derive(Debug)]
 pub(crate) enum Work {
+    /// An operator's order, with who gives it.
+    Order(Order, NodeId, String),
+    Invite(Role, Option<String>),
     /// Only where the member list has no room for the model's description.
     ModelsGet(ModelParams),
     Change(Change, ChangeParams),
@@ -83,6 +95,51 @@ pub(crate) enum Given {
     Change(ChangeResult),
     Statistics(StatisticsResult),
     Jobs(serde_json::Value),
+    Activity(ActivityResult),
+    Requests(RequestsResult),
+    Kept(KeptRequest),
+    Invitation(Invitation),
+    Done(Empty),
+}
+
+/// The result of `requests.list`: the latest first.
+#[derive(Debug, Serialize)]
+pub(crate) struct RequestsResult {
+    /// Of those that succeeded, some of each second.
+    requests: Vec<Record>,
+    errors: Vec<Record>,
+}
+
+/// The result of `requests.get`.
+#[derive(Debug, Serialize)]
+pub(crate) struct KeptRequest {
+    /// Where it was sent to.
+    path: String,
+    /// The picture as it came, in base64.
+    body: String,
+    answer: Box<RawValue>,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct After {
+    #[serde(default)]
+    after: u64,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct ById {
+    id: String,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct OfMember {
+    node: NodeId,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct Invite {
+    role: Option<Role>,
+    name: Option<String>,
 }
 
 impl Given {
@@ -93,12 +150,24 @@ impl Given {
         match &mut self {
             Self::Models(list) => list.models.retain(|model| sees(Permission::Models, &model.name)),
             Self::Statistics(list) => list.models.retain(|model| sees(Permission::Statistics, &model.name)),
+            Self::Activity(list) => list.models.retain(|model| sees(Permission::Statistics, &model.name)),
+            Self::Requests(lists) => {
+                let sees_all = shared.allows(caller, Permission::Pictures, None);
+                for list in [&mut lists.requests, &mut lists.errors] {
+                    list.retain(|one| shared.allows(caller, Permission::Statistics, one.model.as_deref()));
+                    // The words of an error can repeat what was sent.
+                    list.iter_mut().filter(|_| !sees_all).for_each(|one| one.message = None);
+                }
+            }
             // Of one model, which was asked for by its name, or of the cluster.
             Self::Model(_)
             | Self::Members(_)
             | Self::Status(_)
             | Self::Health(_)
             | Self::Change(_)
+            | Self::Kept(_)
+            | Self::Invitation(_)
+            | Self::Done(_)
             | Self::Jobs(_) => {}
         }
         self
@@ -140,7 +209,25 @@ pub(crate) fn read(
         Method::Infer => return Ok(RpcCall::Infer),
         Method::GenerateText => return Ok(RpcCall::Generate),
         Method::Jobs(call) => (RpcCall::Jobs(call.request(params.read()?)?), None),
-        Method::ClusterWatch => (RpcCall::Watch, None),
+        Method::ClusterWatch | Method::GatewayWatch | Method::JobsSubscribe => (RpcCall::Watch, None),
+        Method::GatewayActivity => (RpcCall::Query(Query::Activity), None),
+        Method::RequestsList => {
+            let After { after } = params.read()?;
+            (RpcCall::Query(Query::Requests(after)), None)
+        }
+        Method::RequestsGet => {
+            let ById { id } = params.read()?;
+            may(shared, caller, row, None)?;
+            return Ok(RpcCall::Ready(Box::new(Given::Kept(kept(shared, &id)?))));
+        }
+        Method::Member(order) => {
+            let OfMember { node } = params.read()?;
+            (RpcCall::Work(Work::Order(order, node, caller.to_string())), None)
+        }
+        Method::TokensCreate => {
+            let Invite { role, name } = params.read()?;
+            (RpcCall::Work(Work::Invite(role.unwrap_or(Role::Node), name)), None)
+        }
         Method::Discover => (RpcCall::Discover, None),
     };
     may(shared, caller, row, model.as_ref().map(|model| model.as_str()))?;
@@ -162,6 +249,11 @@ pub(crate) fn answer_query(cluster: &dyn Cluster, shared: &Shared, query: &Query
         Query::ClusterMembers => Given::Members(cluster.members()),
         Query::ClusterStatus => Given::Status(cluster.status()),
         Query::Health => Given::Health(health(shared.ready(cluster))),
+        Query::Activity => Given::Activity(shared.feed.own_activity(shared)),
+        Query::Requests(after) => {
+            let (requests, errors) = shared.recent.show(*after);
+            Given::Requests(RequestsResult { requests, errors })
+        }
     }
 }
 
@@ -177,6 +269,12 @@ pub(crate) async fn work(cluster: &dyn Cluster, work: Work, deadline: Instant) -
             let found = oip::find(&models, model.as_str(), version.as_deref());
             Ok(Given::Model(Box::new(found.map_err(|fault| known_so_far(cluster, fault))?.clone())))
         }
+        Work::Order(order, node, by) => {
+            in_time(deadline, cluster.order(order, node, by, deadline)).await.map(|()| Given::Done(Empty {}))
+        }
+        Work::Invite(role, name) => {
+            in_time(deadline, cluster.invite(role, name)).await.map(Given::Invitation)
+        }
         Work::Change(change, params) => {
             in_time(deadline, cluster.change(change, params, deadline)).await.map(Given::Change)
         }
@@ -191,9 +289,21 @@ impl Work {
     pub(crate) fn deadline(&self, shared: &Shared, arrived: Instant, timeout: Option<Duration>) -> Instant {
         match self {
             Self::Change(..) => shared.change_deadline(arrived, timeout),
-            Self::ModelsGet(_) | Self::Statistics(_) => shared.deadline(arrived, timeout),
+            Self::ModelsGet(_) | Self::Statistics(_) | Self::Order(..) | Self::Invite(..) => {
+                shared.deadline(arrived, timeout)
+            }
         }
     }
+}
+
+/// A request whose picture is kept.
+fn kept(shared: &Shared, id: &str) -> Result<KeptRequest, Fault> {
+    let picture = shared.recent.picture(id).ok_or_else(|| {
+        let text = "params: id: the picture of this request is not kept here: the setting gateway.recent says how many are";
+        Fault::new(FaultCode::InvalidParams, text)
+    })?;
+    let answer = RawValue::from_string(picture.answer).expect("it was written as JSON");
+    Ok(KeptRequest { path: picture.path, body: BASE64.encode(&picture.image), answer })
 }
 
 pub(crate) fn health(ready: Result<(), String>) -> Health {

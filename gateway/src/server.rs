@@ -13,7 +13,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::oneshot;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::{Cluster, GatewayConfig, Jobs, accept, gateway::Gateway, jobs, shared::Shared};
+use crate::{Cluster, GatewayConfig, Jobs, accept, gateway::Gateway, jobs, page, shared::Shared, trace};
 
 /// Connections that may wait to be accepted: a burst of a whole line's machines after a power cut.
 const BACKLOG: i32 = 1024;
@@ -213,12 +213,13 @@ fn run_shard(
     runtime.block_on(async {
         let listeners = sockets.watched().map_err(|error| failed(error.to_string()))?;
         let cluster = cluster(shard).map_err(failed)?;
-        accept::serve(
-            listeners,
-            Arc::new(Gateway { cluster, shared, leaving, sockets: TaskTracker::new() }),
-            shard == 0,
-        )
-        .await;
+        let gateway = Arc::new(Gateway { cluster, shared, leaving, sockets: TaskTracker::new() });
+        let is_first = shard == 0;
+        tokio::select! {
+            () = accept::serve(listeners, Arc::clone(&gateway), is_first) => {}
+            () = page::feed::run(&gateway), if is_first => {}
+            () = trace::otlp::run(&gateway), if is_first => {}
+        }
         Ok(())
     })
 }

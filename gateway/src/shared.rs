@@ -8,7 +8,7 @@ use std::{
         Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use arc_swap::{ArcSwap, Guard};
@@ -25,7 +25,10 @@ use crate::{
     generation::Conversations,
     limit::{Allowances, Client, ClientKey, Crowded, Limiter, Limits, Shares, TooSoon, machine_at},
     metrics::{Metrics, Outcome},
+    page::{feed::Feed, recent::Recent},
+    shared_memory::Regions,
     tls::WebTls,
+    trace::Tracer,
 };
 
 /// Time beyond a call's deadline in which the pool's own answer, which knows more, may still come.
@@ -50,6 +53,8 @@ pub struct Shared {
     /// One reload after the other: each carries over the counts of the one before.
     reloading: Mutex<()>,
     pub(crate) keys: ArcSwap<KeyRing>,
+    /// A key for whoever started this process.
+    pub(crate) login: OnceLock<Arc<ApiKey>>,
     /// Tries with keys that are not valid.
     pub(crate) failed_keys: Limiter,
     /// This process's own secret, under which names of outsiders are counted.
@@ -57,7 +62,13 @@ pub struct Shared {
     /// By which keys end: not before this software was built.
     pub(crate) clock: Clock,
     pub(crate) metrics: Metrics,
+    /// What the page shows: the cluster, and the last requests.
+    pub(crate) feed: Feed,
+    pub(crate) recent: Recent,
+    pub(crate) tracer: Tracer,
     pub(crate) bodies: Arc<Room>,
+    /// Memory that programs on this machine share with the gateway.
+    pub(crate) regions: Arc<Regions>,
     /// Who wrote the last answers of conversations.
     pub(crate) conversations: Conversations,
     in_flight: Shares,
@@ -90,11 +101,16 @@ impl Shared {
             tls,
             reloading: Mutex::default(),
             keys: ArcSwap::default(),
+            login: OnceLock::new(),
             failed_keys: Limiter::of_failed_keys(),
             names: RandomState::new(),
             clock,
             metrics: Metrics::default(),
+            feed: Feed::default(),
+            recent: Recent::default(),
+            tracer: Tracer::default(),
             bodies: Room::new(config.bodies_bytes_max),
+            regions: Arc::default(),
             conversations: Conversations::default(),
             in_flight: Shares::of(config.in_flight_max),
             connections: AtomicUsize::new(0),
@@ -132,7 +148,8 @@ impl Shared {
         }
     }
 
-    pub(crate) fn jobs(&self) -> Option<&Arc<Jobs>> {
+    /// The jobs that are taken here, if any are.
+    pub fn jobs(&self) -> Option<&Arc<Jobs>> {
         self.jobs.get()
     }
 
@@ -184,6 +201,12 @@ impl Shared {
             self.metrics.limited(too_soon.limit);
             too_soon.spread(rand::random())
         })
+    }
+
+    /// The time by which keys end, in milliseconds since 1970.
+    pub(crate) fn now_ms(&self) -> u64 {
+        let since = self.clock.now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Forgets clients that have their full quotas again.
@@ -263,11 +286,12 @@ impl Shared {
 
     /// Whose share of the places a client's requests have. For a name answers the address that it comes from.
     fn sharer(&self, client: ClientKey) -> Client {
+        let own = self.names.hash_one(client);
         let account = match client {
-            ClientKey::Name { address, .. } => ClientKey::Address(address),
-            known => known,
+            ClientKey::Name { address, .. } => self.names.hash_one(ClientKey::Address(address)),
+            _ => own,
         };
-        Client::of(self.names.hash_one(client), self.names.hash_one(account))
+        Client::of(own, account)
     }
 
     fn crowded(&self, crowded: Crowded) -> Fault {
@@ -323,9 +347,10 @@ impl Shared {
     pub(crate) async fn infer(
         &self,
         cluster: &dyn Cluster,
-        call: InferCall,
+        mut call: InferCall,
     ) -> Result<(InferReply, Reserved), (CallError, Fault)> {
         let model = call.params.model.clone();
+        let span = self.trace_call(model.as_str(), &mut call.context);
         let deadline = call.deadline;
         let begun = Instant::now();
         let _pending = self.metrics.pending(&model);
@@ -336,6 +361,9 @@ impl Shared {
             Ok(reply) => {
                 let node = reply.report.node;
                 let attempts = reply.report.attempts;
+                if let Some(span) = span {
+                    self.traced_answer(span, &reply.report);
+                }
                 let room = self.bodies.reserve(reply.payload.len()).map_err(has_run);
                 let outcome = match &room {
                     Ok(_) => Outcome::Answered(&reply.report, begun.elapsed()),
@@ -351,6 +379,9 @@ impl Shared {
                 let mut fault = known_so_far(cluster, call_fault(&error, || cluster.models()));
                 // Those who were told to wait together do not come back together.
                 fault.retry_after_ms = fault.retry_after_ms.map(|wait| spread(wait, rand::random()));
+                if let Some(span) = span {
+                    self.traced_failure(span, &error, &fault);
+                }
                 let outcome = Outcome::Failed(fault.code, error.attempts());
                 self.metrics.inferred(is_known(&error).then_some(&model), outcome);
                 tracing::debug!(%model, code = fault.code.name(), %error, "an inference failed");

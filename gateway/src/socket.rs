@@ -78,6 +78,7 @@ pub(crate) fn upgrade(mut ctx: RequestContext<'_, '_>) -> Result<Answer, Refusal
     let upgrade = upgrade.ok_or_else(|| Refusal::bad_request("this connection cannot become a WebSocket"))?;
     let asking = Asking {
         gateway: Arc::clone(ctx.gateway),
+        id: ctx.state.id.to_str().unwrap_or_default().to_owned(),
         origin: ctx.origin.clone(),
         shown: handshake::shown(&ctx.head.headers),
         timeout: ctx.timeout,

@@ -5,13 +5,22 @@ use std::{fmt, str::FromStr};
 use lineside_wire::NodeId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
+use crate::{UnixMs, sqlite::RANDOM_BITS};
+
 /// Names a job and the member that took it, so that every gateway knows whom to ask.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobId {
     /// The member whose store has it.
     pub member: NodeId,
-    /// Random, so that nobody guesses the jobs of others.
+    /// Grows with the time, and can be guessed: who may see a job is decided by its owner.
     pub number: u64,
+}
+
+impl JobId {
+    /// When it was given to a job.
+    pub(crate) const fn time(self) -> UnixMs {
+        self.number >> RANDOM_BITS
+    }
 }
 
 /// A text that names no job.

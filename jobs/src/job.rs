@@ -65,11 +65,13 @@ pub struct Answer {
     pub body: Bytes,
 }
 
-/// Who wants to be told of a job, by a request to this address.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Who wants to be told of a job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
-    /// `http://…`.
+    /// `http://…`, or what the broker calls an address.
     pub url: String,
+    /// The broker that carries it there; `None`: a request by HTTP.
+    pub broker: Option<String>,
     /// Whether to tell that it runs.
     pub at_start: bool,
     /// Whether to tell that it ended.
@@ -132,6 +134,8 @@ pub struct NewDocument {
     pub body: Bytes,
     /// When it is deleted.
     pub expires_at: UnixMs,
+    /// The last part of its id, where jobs name it already as their batch.
+    pub number: Option<u64>,
 }
 
 /// Something that is kept, without its content.
@@ -139,6 +143,8 @@ pub struct NewDocument {
 pub struct Document {
     /// Names it everywhere, like a job.
     pub id: JobId,
+    /// What it is.
+    pub kind: Kind,
     /// Whose it is.
     pub owner: Owner,
     /// What its keeper says of it.
@@ -205,8 +211,10 @@ pub struct Attempt {
 /// A job without what it sends and gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Job {
-    /// Names it everywhere.
+    /// Names it in its store.
     pub id: JobId,
+    /// Its id everywhere else, where another member took it and this one has taken it over.
+    pub known_as: Option<JobId>,
     /// Whose it is.
     pub owner: Owner,
     /// The model that it runs.
@@ -237,6 +245,18 @@ pub struct Job {
     pub attempts: Vec<Attempt>,
     /// Its name in its batch.
     pub custom_id: Option<String>,
+    /// Servers that have a copy of it, beside the disk of its member.
+    pub copies: u8,
     /// Jobs of its model whose turn comes before, 10,000 at most; `None` unless it waits and was asked for by itself.
     pub ahead: Option<u64>,
+    /// Grows with every change of any job in its store.
+    pub change: u64,
+}
+
+impl Job {
+    /// The id by which its caller knows it.
+    #[must_use]
+    pub fn name(&self) -> JobId {
+        self.known_as.unwrap_or(self.id)
+    }
 }

@@ -15,18 +15,28 @@
 //! | a job runs at least once, and its result is stored once | each try has a number; [`JobStore::end`] takes only the latest |
 //! | a try that hangs does not hold its job for ever | its lease ends unless a thread renews it |
 //! | who wants to be told is told until it answers | what is to be told is stored with the change that it tells of |
+//! | where servers are set up for it, a job survives its machine | its copy is there before [`JobStore::submit`] returns |
 //! | nothing fails in silence | every try's reason is kept with the job until it is deleted |
 
+mod engine;
+mod head;
 mod id;
 mod job;
 mod retry;
 mod runner;
+mod server;
 mod sqlite;
 mod store;
 
+pub use engine::{
+    Elsewhere, EngineSecret, EngineStatus, Keeper, NatsConfig, Password, Replica, ReplicaState, check_servers,
+};
 pub use id::{InvalidJobId, JobId};
 pub use job::{Answer, Attempt, Document, Job, Kind, NewDocument, NewJob, Owner, Request, Status, Webhook};
 pub use retry::{ATTEMPTS_MAX, Outcome};
 pub use runner::{Runner, Work};
-pub use sqlite::{Limits, SqliteStore};
+pub use server::{
+    SERVER_VARIABLE, ServerConfig, ServerPorts, ServerProgramError, find_server_program, run_server,
+};
+pub use sqlite::{Limits, SqliteStore, changes_since};
 pub use store::{Claim, Ended, JobStore, Later, Notice, Page, Position, StoreError, Ticket, UnixMs};

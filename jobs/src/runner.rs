@@ -1,20 +1,26 @@
 //! Takes jobs out while there is room, and runs them.
 
 use std::{
-    collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, PoisonError, mpsc},
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+        mpsc,
+    },
     thread::JoinHandle,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::{
     sync::{broadcast::error::RecvError, watch},
     task::{AbortHandle, JoinSet},
 };
 use tracing::{debug, warn};
 
-use crate::{Claim, Job, JobId, JobStore, Outcome, Request, Status, StoreError, Ticket, UnixMs, retry};
+use crate::{
+    Claim, Ended, Job, JobId, JobStore, Outcome, Request, Status, StoreError, Ticket, UnixMs, retry,
+};
 
 /// How long a try is taken to be alive without a sign of it.
 const LEASE: Duration = Duration::from_secs(30);
@@ -24,6 +30,12 @@ const RENEW: Duration = Duration::from_secs(10);
 
 /// How often it is looked for room while jobs wait: nobody tells when a session is free.
 const LOOK: Duration = Duration::from_millis(50);
+
+/// When a store is asked again that fails, for example because its disk is full.
+const STORE_AGAIN: Duration = Duration::from_secs(2);
+
+/// How often a result is given to a store that fails for another reason than a full disk.
+const RECORDS_MAX: u32 = 5;
 
 /// Longest time without looking what is due.
 const TIDY: Duration = Duration::from_secs(60);
@@ -42,8 +54,8 @@ pub struct Runner {
     store: Arc<dyn JobStore>,
     work: Arc<dyn Work>,
     leases: Leases,
-    tasks: JoinSet<JobId>,
-    running: HashMap<JobId, AbortHandle>,
+    tasks: JoinSet<Ticket>,
+    running: BTreeMap<Ticket, AbortHandle>,
 }
 
 impl Runner {
@@ -51,39 +63,54 @@ impl Runner {
     /// The thread that renews leases cannot be started.
     pub fn new(store: Arc<dyn JobStore>, work: Arc<dyn Work>) -> std::io::Result<Self> {
         let leases = Leases::start(Arc::clone(&store))?;
-        Ok(Self { store, work, leases, tasks: JoinSet::new(), running: HashMap::new() })
+        Ok(Self { store, work, leases, tasks: JoinSet::new(), running: BTreeMap::new() })
     }
 
     /// Runs jobs until `stop` is true, and then waits for those that run.
     pub async fn run(mut self, mut stop: watch::Receiver<bool>) {
         let mut changes = self.store.changes();
         let mut tidy_at = 0;
-        loop {
+        let mut has_missed = false;
+        'running: loop {
+            if std::mem::take(&mut has_missed) {
+                self.stop_cancelled().await;
+                tidy_at = 0;
+            }
             let now = now();
             if tidy_at <= now {
                 tidy_at = self.tidy(now).await;
             }
-            let is_waiting = match self.start(now).await {
-                Ok(is_waiting) => is_waiting,
+            let due = Duration::from_millis(tidy_at.saturating_sub(now));
+            let look = match self.start(now).await {
+                Ok(true) => LOOK.min(due),
+                Ok(false) => due,
                 Err(error) => {
-                    warn!(%error, "jobs wait: their store does not answer");
-                    true
+                    warn!(%error, "jobs wait: their store fails");
+                    STORE_AGAIN
                 }
             };
-            let due = Duration::from_millis(tidy_at.saturating_sub(now));
-            let look = if is_waiting { LOOK.min(due) } else { due };
             tokio::select! {
                 _ = stop.wait_for(|stop| *stop) => break,
                 Some(ended) = self.tasks.join_next() => self.ended(ended.ok()),
-                changed = changes.recv() => match changed {
-                    Ok(job) => {
-                        self.changed(&job);
-                        // Its lease, its schedule or its end may be the next thing to do.
-                        tidy_at = [job.scheduled_at, job.cancel_at].into_iter().flatten().fold(tidy_at, UnixMs::min);
+                changed = changes.recv() => {
+                    // What came together is looked at together: the store is asked once for all of it.
+                    let mut next = Some(changed);
+                    while let Some(changed) = next {
+                        match changed {
+                            Ok(job) => {
+                                self.changed(&job);
+                                // Its schedule or its end may be the next thing to do.
+                                let scheduled_at = job.scheduled_at.filter(|_| job.status == Status::Delayed);
+                                let cancel_at = job.cancel_at.filter(|_| !job.status.is_final());
+                                let due = [scheduled_at, cancel_at, job.expires_at];
+                                tidy_at = due.into_iter().flatten().fold(tidy_at, UnixMs::min);
+                            }
+                            Err(RecvError::Lagged(_)) => has_missed = true,
+                            Err(RecvError::Closed) => break 'running,
+                        }
+                        next = changes.recv().now_or_never();
                     }
-                    Err(RecvError::Lagged(_)) => {}
-                    Err(RecvError::Closed) => break,
-                },
+                }
                 () = tokio::time::sleep(look) => {}
             }
         }
@@ -93,6 +120,10 @@ impl Runner {
     }
 
     async fn tidy(&self, now: UnixMs) -> UnixMs {
+        // After a jump of the clock, or where the store stood still, jobs that run would seem to be lost.
+        if self.leases.are_over(now) {
+            renew(&*self.store, &self.leases.held, now).await;
+        }
         let latest = now + u64::try_from(TIDY.as_millis()).expect("a minute");
         match self.store.tidy(now).await {
             Ok(next) => next.map_or(latest, |next| next.clamp(now + 1, latest)),
@@ -109,8 +140,7 @@ impl Runner {
         for model in self.store.models().await? {
             let mut room = self.work.room(&model);
             while room > 0 {
-                let lease_until = now + u64::try_from(LEASE.as_millis()).expect("seconds");
-                let Some(claim) = self.store.claim(model.clone(), now, lease_until).await? else { break };
+                let Some(claim) = self.store.claim(model.clone(), now, lease_from(now)).await? else { break };
                 self.spawn(claim);
                 room -= 1;
             }
@@ -127,42 +157,65 @@ impl Runner {
         let lease = self.leases.hold(ticket);
         let task = self.tasks.spawn(async move {
             let outcome = running.await;
-            let now = now();
-            let ended = retry::judge(outcome, job.tries, rand::random(), now);
-            match store.end(ticket, ended, now).await {
-                Ok(_) => {}
-                // Cancelled, or taken over by another try: the store has said so to whoever watches.
-                Err(StoreError::Stale { .. }) => debug!(job = %job.id, "a late result is not taken"),
-                Err(error) => {
-                    warn!(job = %job.id, %error, "the result of a job is not stored: it will run again");
-                }
-            }
+            let ended = retry::judge(outcome, job.tries, rand::random(), now());
+            record(&*store, ticket, ended).await;
             drop(lease);
-            job.id
+            ticket
         });
-        self.running.insert(ticket.id, task);
+        self.running.insert(ticket, task);
     }
 
-    fn ended(&mut self, id: Option<JobId>) {
-        match id {
-            Some(id) => drop(self.running.remove(&id)),
+    fn ended(&mut self, ticket: Option<Ticket>) {
+        match ticket {
+            Some(ticket) => drop(self.running.remove(&ticket)),
             // It was stopped.
             None => self.running.retain(|_, task| !task.is_finished()),
         }
     }
 
     fn changed(&mut self, job: &Job) {
+        // Another try of it may run already: a person had it run again.
         if job.status == Status::Canceled
-            && let Some(task) = self.running.remove(&job.id)
+            && let Some(task) = self.running.remove(&Ticket { id: job.id, attempt: job.attempt })
         {
             task.abort();
         }
     }
+
+    /// Stops what was cancelled, for when nobody knows which changes were missed.
+    async fn stop_cancelled(&mut self) {
+        let running: Vec<JobId> = self.running.keys().map(|ticket| ticket.id).collect();
+        for id in running {
+            // What cannot be asked for runs to its end, which nobody takes.
+            if let Ok(Some(job)) = self.store.get(id).await {
+                self.changed(&job);
+            }
+        }
+    }
+}
+
+/// Stores what became of a try. What was computed is not thrown away because a disk is full: it has room again one day.
+async fn record(store: &dyn JobStore, ticket: Ticket, ended: Ended) {
+    let id = ticket.id;
+    let mut broken = 0;
+    while broken < RECORDS_MAX {
+        match store.end(ticket, ended.clone(), now()).await {
+            Ok(_) => return,
+            // Cancelled, or taken over by another try: the store has said so to whoever watches.
+            Err(StoreError::Stale { .. }) => return debug!(job = %id, "a late result is not taken"),
+            Err(error) => {
+                warn!(job = %id, %error, "the result of a job waits: its store fails");
+                broken += u32::from(!matches!(error, StoreError::Full(_)));
+            }
+        }
+        tokio::time::sleep(STORE_AGAIN).await;
+    }
+    warn!(job = %id, "the result of a job is not stored: it will run again");
 }
 
 /// Renews the leases of what runs, from a thread that does nothing else: a busy runtime loses none.
 struct Leases {
-    held: Arc<Mutex<BTreeSet<Ticket>>>,
+    held: Arc<Held>,
     /// Dropped, it ends the thread.
     ends: Option<mpsc::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -171,33 +224,55 @@ struct Leases {
 /// The lease of one try: it ends when this is dropped.
 struct Lease {
     ticket: Ticket,
-    held: Arc<Mutex<BTreeSet<Ticket>>>,
+    held: Arc<Held>,
+}
+
+/// The tries that run.
+struct Held {
+    tickets: Mutex<BTreeSet<Ticket>>,
+    /// When the first of their leases may be over.
+    until: AtomicU64,
+}
+
+/// Renews the leases of all tries that run.
+async fn renew(store: &dyn JobStore, held: &Held, now: UnixMs) {
+    let until = lease_from(now);
+    let tickets: Vec<Ticket> = locked(&held.tickets).iter().copied().collect();
+    for ticket in tickets {
+        if let Err(error) = store.renew(ticket, until).await {
+            warn!(job = %ticket.id, %error, "the lease of a job is not renewed");
+        }
+    }
+    held.until.store(until, Relaxed);
+}
+
+fn lease_from(now: UnixMs) -> UnixMs {
+    now + u64::try_from(LEASE.as_millis()).expect("seconds")
 }
 
 impl Leases {
     fn start(store: Arc<dyn JobStore>) -> std::io::Result<Self> {
-        let held = Arc::new(Mutex::new(BTreeSet::new()));
-        let tickets = Arc::clone(&held);
+        let until = AtomicU64::new(lease_from(now()));
+        let held = Arc::new(Held { tickets: Mutex::default(), until });
+        let renewed = Arc::clone(&held);
         let (ends, ended) = mpsc::channel::<()>();
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
-        let renew = move || {
+        let run = move || {
             while ended.recv_timeout(RENEW) == Err(mpsc::RecvTimeoutError::Timeout) {
-                let until = now() + u64::try_from(LEASE.as_millis()).expect("seconds");
-                let tickets: Vec<Ticket> = locked(&tickets).iter().copied().collect();
-                for ticket in tickets {
-                    if let Err(error) = runtime.block_on(store.renew(ticket, until)) {
-                        warn!(job = %ticket.id, %error, "the lease of a job is not renewed");
-                    }
-                }
+                runtime.block_on(renew(&*store, &renewed, now()));
             }
         };
-        let thread = std::thread::Builder::new().name("lineside-leases".to_owned()).spawn(renew)?;
+        let thread = std::thread::Builder::new().name("lineside-leases".to_owned()).spawn(run)?;
         Ok(Self { held, ends: Some(ends), thread: Some(thread) })
     }
 
     fn hold(&self, ticket: Ticket) -> Lease {
-        locked(&self.held).insert(ticket);
+        locked(&self.held.tickets).insert(ticket);
         Lease { ticket, held: Arc::clone(&self.held) }
+    }
+
+    fn are_over(&self, now: UnixMs) -> bool {
+        self.held.until.load(Relaxed) <= now
     }
 }
 
@@ -212,7 +287,7 @@ impl Drop for Leases {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        locked(&self.held).remove(&self.ticket);
+        locked(&self.held.tickets).remove(&self.ticket);
     }
 }
 
@@ -223,4 +298,39 @@ fn locked(held: &Mutex<BTreeSet<Ticket>>) -> std::sync::MutexGuard<'_, BTreeSet<
 fn now() -> UnixMs {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::NodeId;
+
+    use super::*;
+    use crate::{Limits, NewJob, SqliteStore};
+
+    struct Endless;
+
+    impl Work for Endless {
+        fn room(&self, _: &str) -> usize {
+            1
+        }
+
+        fn run(&self, _: &Job, _: Request) -> BoxFuture<'static, Outcome> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[tokio::test]
+    async fn what_runs_is_not_taken_for_lost_when_the_clock_jumps() {
+        let directory = tempfile::tempdir().unwrap();
+        let limits = Limits { free_percent: 0, ..Limits::default() };
+        let store = SqliteStore::open(directory.path(), NodeId::from_bytes([1; 16]), limits, now()).unwrap();
+        let store: Arc<dyn JobStore> = Arc::new(store);
+        let job = NewJob { model: "press".into(), ..NewJob::default() };
+        let job = store.submit(job, now()).await.unwrap();
+        let mut runner = Runner::new(Arc::clone(&store), Arc::new(Endless)).unwrap();
+        runner.start(now()).await.unwrap();
+        runner.tidy(now() + 3_600_000).await;
+        let job = store.get(job.id).await.unwrap().unwrap();
+        assert_eq!((job.status, job.attempts.len()), (Status::Running, 0));
+    }
 }

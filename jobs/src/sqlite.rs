@@ -5,30 +5,50 @@
 //! jobs/payloads/…       longer ones, a file each
 //! ```
 //!
-//! One thread has the database. What several callers want at once goes to the disk with one flush, and each is told after
-//! it ([`worker`]). A body's file is written before the row that names it: what is in no row belongs to nobody, and is
-//! deleted at the next start.
+//! One thread writes. What several callers want at once goes to the disk with one flush, and each is told after it
+//! ([`worker`]). Another one reads, so that whoever asks waits for no flush, and a long list holds up no job. A body's
+//! file is written before the row that names it: what is in no row belongs to nobody, and is deleted at once, or at the
+//! next start.
 
+mod copied;
 mod payload;
 mod rows;
 mod table;
 mod worker;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::Path,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use lineside_wire::NodeId;
 use tokio::sync::broadcast;
 
 use crate::{
-    Answer, Claim, Document, Ended, Job, JobId, JobStore, Kind, Later, NewDocument, NewJob, Notice, Owner,
-    Page, Request, Status, StoreError, Ticket, UnixMs,
+    ATTEMPTS_MAX, Answer, Claim, Document, Ended, Job, JobId, JobStore, Kind, Later, NewDocument, NewJob,
+    Notice, Owner, Page, Request, Status, StoreError, Ticket, UnixMs, engine::Copies,
 };
-use payload::{Body, Payloads};
+use payload::{Body, Payloads, Written};
 use table::Table;
+pub use table::changes_since;
+pub(crate) use table::{Copied, CopyState, Payload};
 use worker::{Keep, Worker};
 
 /// Changes that a reader may be behind before it misses some.
 const CHANGES_KEPT: usize = 1024;
+
+/// Jobs that are cancelled in one step, so that others are served between two.
+const STEP: usize = 500;
+
+/// Bits of a job's number that are random; the time is in those before them.
+pub(crate) const RANDOM_BITS: u32 = 22;
+
+/// When a job is tried again whose request could not be read, in milliseconds.
+const UNREADABLE_RETRY_MS: u64 = 5_000;
 
 /// How much a store takes, and for how long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,9 +82,21 @@ impl Default for Limits {
 #[derive(Debug)]
 pub struct SqliteStore {
     member: NodeId,
+    /// Ends before the other one, which tidies up its files when it is the last.
+    reader: Worker,
     table: Worker,
     payloads: Payloads,
     changes: broadcast::Sender<Arc<Job>>,
+    /// The last one that was given to a job.
+    number: AtomicU64,
+    /// Where jobs are copied to, if the settings name servers.
+    copies: Arc<OnceLock<Arc<Copies>>>,
+    /// When anything happened here before this process.
+    seen_at: UnixMs,
+    opened_at: UnixMs,
+    begun_at: UnixMs,
+    was_copied: bool,
+    results_for: Duration,
 }
 
 impl SqliteStore {
@@ -76,16 +108,60 @@ impl SqliteStore {
     pub fn open(directory: &Path, member: NodeId, limits: Limits, now: UnixMs) -> Result<Self, StoreError> {
         let (changes, _) = broadcast::channel(CHANGES_KEPT);
         let payloads = Payloads::open(&directory.join("payloads"))?;
-        let mut table = Table::open(&directory.join("jobs.db"), member, limits, changes.clone())?;
+        let file = directory.join("jobs.db");
+        let mut table = Table::open(&file, member, limits, now, changes.clone())?;
+        let (seen_at, begun_at) = (table.seen_at().unwrap_or(now), table.begun_at()?);
+        let was_copied = table.is_copied()?;
         table.recover(now)?;
         payloads.retain(&table.files()?);
-        Ok(Self { member, table: Worker::start(table)?, payloads, changes })
+        let reader = Worker::start_to_read(table.reader(&file)?)?;
+        Ok(Self {
+            member,
+            table: Worker::start(table)?,
+            reader,
+            payloads,
+            changes,
+            number: AtomicU64::new(0),
+            copies: Arc::default(),
+            seen_at,
+            opened_at: now,
+            begun_at,
+            was_copied,
+            results_for: limits.results_for,
+        })
+    }
+
+    /// A new job's number. It grows with the time, so that new rows stand together in the index of numbers: spread over
+    /// all of it, each would cost a page of the log.
+    fn number(&self, now: UnixMs) -> u64 {
+        let fresh = now << RANDOM_BITS | u64::from(rand::random::<u32>() >> (u32::BITS - RANDOM_BITS));
+        let behind = |last: u64| Some(fresh.max(last.wrapping_add(1)));
+        let last = self.number.fetch_update(Ordering::Relaxed, Ordering::Relaxed, behind);
+        fresh.max(last.unwrap_or_default().wrapping_add(1))
+    }
+
+    async fn insert(
+        &self,
+        id: JobId,
+        job: NewJob,
+        copied: Option<Copied>,
+        now: UnixMs,
+    ) -> Result<Job, StoreError> {
+        let body = self.store(format!("{:016x}.request", id.number), job.request.body.clone()).await?;
+        let copies = Arc::clone(&self.copies);
+        let submit = move |table: &mut Table| {
+            // Copying may have begun since it was handed in, and older jobs are looked for once.
+            let is_late = copied.is_none() && job.part_of.is_none() && copies.get().is_some();
+            let copied = copied.or(is_late.then_some(Copied::LATER));
+            table.submit(id, &job, copied.as_ref(), body, now)
+        };
+        self.table.ask(Keep::OverPowerCut, submit).await
     }
 
     /// Writes a body that is too long for a row to a file of its own.
-    async fn store(&self, name: String, body: bytes::Bytes) -> Result<Body, StoreError> {
+    async fn store(&self, name: String, body: bytes::Bytes) -> Result<(Body, Written), StoreError> {
         if body.len() <= payload::IN_ROW_MAX {
-            return Ok(Body::Row(body));
+            return Ok((Body::Row(body), Written::nothing()));
         }
         self.payloads.write(name, body).await
     }
@@ -101,26 +177,21 @@ impl SqliteStore {
 impl JobStore for SqliteStore {
     fn submit(&self, job: NewJob, now: UnixMs) -> Later<'_, Job> {
         Box::pin(async move {
-            let id = JobId { member: self.member, number: rand::random() };
-            let body = self.store(format!("{:016x}.request", id.number), job.request.body.clone()).await?;
-            let written = body.file();
-            let taken =
-                self.table.ask(Keep::OverPowerCut, move |table| table.submit(id, &job, &body, now)).await;
-            let is_new = taken.as_ref().is_ok_and(|job| job.id == id);
-            if !is_new {
-                self.payloads.discard(written.into_iter().collect()).await;
+            let id = JobId { member: self.member, number: self.number(now) };
+            match self.copies.get() {
+                Some(copies) => self.submit_copied(copies, id, job, now).await,
+                None => self.insert(id, job, None, now).await,
             }
-            taken
         })
     }
 
     fn get(&self, id: JobId) -> Later<'_, Option<Job>> {
-        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.get(id)))
+        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.get(id)))
     }
 
     fn request(&self, id: JobId) -> Later<'_, Option<Request>> {
         Box::pin(async move {
-            let Some((head, body)) = self.table.ask(Keep::OverCrash, move |table| table.request(id)).await?
+            let Some((head, body)) = self.reader.ask(Keep::OverCrash, move |table| table.request(id)).await?
             else {
                 return Ok(None);
             };
@@ -130,7 +201,7 @@ impl JobStore for SqliteStore {
 
     fn answer(&self, id: JobId) -> Later<'_, Option<Answer>> {
         Box::pin(async move {
-            let Some((head, body)) = self.table.ask(Keep::OverCrash, move |table| table.answer(id)).await?
+            let Some((head, body)) = self.reader.ask(Keep::OverCrash, move |table| table.answer(id)).await?
             else {
                 return Ok(None);
             };
@@ -139,11 +210,11 @@ impl JobStore for SqliteStore {
     }
 
     fn list(&self, page: Page) -> Later<'_, Vec<Job>> {
-        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.list(&page)))
+        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.list(&page)))
     }
 
     fn models(&self) -> Later<'_, Vec<String>> {
-        Box::pin(self.table.ask(Keep::OverCrash, |table| table.models()))
+        Box::pin(self.reader.ask(Keep::OverCrash, |table| table.models()))
     }
 
     fn claim(&self, model: String, now: UnixMs, lease_until: UnixMs) -> Later<'_, Option<Claim>> {
@@ -154,10 +225,15 @@ impl JobStore for SqliteStore {
             let ticket = Ticket { id: job.id, attempt: job.attempt };
             match self.load(body).await {
                 Ok(body) => Ok(Some(Claim { ticket, job, request: head.with(body) })),
-                // Its file is gone or unreadable: it would be the next time, too, and holds up those behind it.
+                // What the system cannot do now it may do later. A file that is gone would hold up those behind it for ever.
                 Err(error) => {
                     let reason = format!("its request cannot be read: {error}");
-                    self.end(ticket, Ended::Failed { reason, answer: None }, now).await?;
+                    let ended = if job.tries < ATTEMPTS_MAX {
+                        Ended::Again { reason, at: now.saturating_add(UNREADABLE_RETRY_MS) }
+                    } else {
+                        Ended::Failed { reason, answer: None }
+                    };
+                    self.end(ticket, ended, now).await?;
                     Ok(None)
                 }
             }
@@ -177,15 +253,7 @@ impl JobStore for SqliteStore {
                 }
                 Ended::Failed { answer: None, .. } | Ended::Again { .. } | Ended::NotRun { .. } => None,
             };
-            let written = body.as_ref().and_then(Body::file);
-            let recorded = self
-                .table
-                .ask(Keep::OverCrash, move |table| table.end(ticket, &ended, body.as_ref(), now))
-                .await;
-            if recorded.is_err() {
-                self.payloads.discard(written.into_iter().collect()).await;
-            }
-            recorded
+            self.table.ask(Keep::OverCrash, move |table| table.end(ticket, &ended, body, now)).await
         })
     }
 
@@ -206,50 +274,71 @@ impl JobStore for SqliteStore {
     }
 
     fn cancel_all(&self, owner: Owner, now: UnixMs) -> Later<'_, u64> {
-        Box::pin(self.table.ask(Keep::OverPowerCut, move |table| table.cancel_all(owner, now)))
+        Box::pin(async move {
+            let open = self.reader.ask(Keep::OverCrash, move |table| table.open_jobs(owner)).await?;
+            for step in open.chunks(STEP) {
+                let step = step.to_vec();
+                let cancel = move |table: &mut Table| {
+                    step.into_iter().try_for_each(|id| table.cancel(id, now).map(drop))
+                };
+                self.table.ask(Keep::OverPowerCut, cancel).await?;
+            }
+            Ok(open.len() as u64)
+        })
     }
 
     fn keep(&self, document: NewDocument, now: UnixMs) -> Later<'_, Document> {
         Box::pin(async move {
-            let id = JobId { member: self.member, number: rand::random() };
+            let id = JobId { member: self.member, number: document.number.unwrap_or_else(rand::random) };
             let body = self.store(format!("{:016x}.document", id.number), document.body.clone()).await?;
-            let written = body.file();
-            let kept =
-                self.table.ask(Keep::OverPowerCut, move |table| table.keep(id, &document, &body, now)).await;
-            if kept.is_err() {
-                self.payloads.discard(written.into_iter().collect()).await;
-            }
-            kept
+            self.table.ask(Keep::OverPowerCut, move |table| table.keep(id, &document, body, now)).await
         })
     }
 
     fn document(&self, id: JobId) -> Later<'_, Option<Document>> {
-        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.document(id)))
+        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.document(id)))
     }
 
     fn document_body(&self, id: JobId) -> Later<'_, Option<bytes::Bytes>> {
         Box::pin(async move {
-            match self.table.ask(Keep::OverCrash, move |table| table.document_body(id)).await? {
+            match self.reader.ask(Keep::OverCrash, move |table| table.document_body(id)).await? {
                 Some(body) => self.load(body).await.map(Some),
                 None => Ok(None),
             }
         })
     }
 
-    fn documents(&self, kind: Kind, owner: Option<Owner>) -> Later<'_, Vec<Document>> {
-        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.documents(kind, owner)))
+    fn documents(&self, kind: Kind, page: Page) -> Later<'_, Vec<Document>> {
+        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.documents(kind, &page)))
+    }
+
+    fn remove_document(&self, id: JobId) -> Later<'_, ()> {
+        Box::pin(async move {
+            let files = self.table.ask(Keep::OverPowerCut, move |table| table.remove_document(id)).await?;
+            self.payloads.discard(files).await;
+            Ok(())
+        })
     }
 
     fn counts(&self, batch: u64) -> Later<'_, Vec<(Status, u64)>> {
-        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.counts(batch)))
+        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.counts(batch)))
     }
 
     fn owners(&self) -> Later<'_, Vec<Owner>> {
-        Box::pin(self.table.ask(Keep::OverCrash, |table| table.owners()))
+        Box::pin(self.reader.ask(Keep::OverCrash, |table| table.owners()))
     }
 
-    fn notices(&self, now: UnixMs, again_at: UnixMs) -> Later<'_, (Vec<Notice>, Option<UnixMs>)> {
-        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.notices(now, again_at)))
+    fn notices(
+        &self,
+        broker: Option<String>,
+        now: UnixMs,
+        again_at: UnixMs,
+        not_to: Vec<String>,
+        under_way: Vec<i64>,
+    ) -> Later<'_, (Vec<Notice>, Option<UnixMs>)> {
+        let look =
+            move |table: &mut Table| table.notices(broker.as_deref(), now, again_at, &not_to, &under_way);
+        Box::pin(self.table.ask(Keep::OverCrash, look))
     }
 
     fn settle(&self, notice: i64, again_at: Option<UnixMs>) -> Later<'_, ()> {
@@ -262,6 +351,10 @@ impl JobStore for SqliteStore {
             self.payloads.discard(files).await;
             Ok(next)
         })
+    }
+
+    fn changed(&self, owner: Option<Owner>, behind: Option<u64>) -> Later<'_, (Vec<Job>, u64)> {
+        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.changed_behind(owner, behind)))
     }
 
     fn changes(&self) -> broadcast::Receiver<Arc<Job>> {

@@ -1,6 +1,6 @@
 //! What a store of jobs promises, whichever engine keeps them. `tests/store.rs` holds every engine to it.
 
-use std::sync::Arc;
+use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -68,14 +68,30 @@ pub struct Position {
 }
 
 impl Position {
+    /// Before all others.
+    pub const LATEST: Self = Self { created_at: UnixMs::MAX, number: i64::MAX };
+
     /// That of a job.
     #[must_use]
-    pub const fn of(job: &Job) -> Self {
-        Self { created_at: job.created_at, number: job.id.number.cast_signed() }
+    pub fn of(job: &Job) -> Self {
+        Self::new(job.created_at, job.name())
+    }
+
+    /// That of what was handed in then, under this id.
+    #[must_use]
+    pub const fn new(created_at: UnixMs, id: JobId) -> Self {
+        Self { created_at, number: id.number.cast_signed() }
     }
 }
 
-/// Which jobs a list has: the latest first.
+/// As a list's address names it.
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.created_at, self.number)
+    }
+}
+
+/// Which jobs or documents a list has: the latest first.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Page {
     /// Of this caller alone; `None`: of all.
@@ -122,6 +138,9 @@ pub enum StoreError {
         /// How it stands with the job now.
         status: &'static str,
     },
+    /// Nothing was stored: too few of the servers answer that are to have a copy.
+    #[error("{0}")]
+    Unavailable(String),
     /// The disk or the file does not do as it should. Nothing is known to have changed.
     #[error("the store of jobs fails: {0}")]
     Broken(String),
@@ -183,7 +202,10 @@ pub trait JobStore: Send + Sync + 'static {
     fn document_body(&self, id: JobId) -> Later<'_, Option<Bytes>>;
 
     /// Those of somebody, or of all, the latest first.
-    fn documents(&self, kind: Kind, owner: Option<Owner>) -> Later<'_, Vec<Document>>;
+    fn documents(&self, kind: Kind, page: Page) -> Later<'_, Vec<Document>>;
+
+    /// Deletes one of them, if it is there.
+    fn remove_document(&self, id: JobId) -> Later<'_, ()>;
 
     /// How many jobs of a batch are in each state.
     fn counts(&self, batch: u64) -> Later<'_, Vec<(Status, u64)>>;
@@ -191,9 +213,17 @@ pub trait JobStore: Send + Sync + 'static {
     /// Who has jobs that have not ended.
     fn owners(&self) -> Later<'_, Vec<Owner>>;
 
-    /// Takes out what is to be told now. What is not settled until `again_at` is given again then. With it, when there will
-    /// be something to tell, as far as it is known.
-    fn notices(&self, now: UnixMs, again_at: UnixMs) -> Later<'_, (Vec<Notice>, Option<UnixMs>)>;
+    /// Takes out some of what is to be told now by this broker, or by HTTP, but for what goes to URLs that begin with one of
+    /// `not_to`, and what is `under_way`. What is not settled until `again_at` is given again then. With it, when there will be more to tell, as far
+    /// as it is known.
+    fn notices(
+        &self,
+        broker: Option<String>,
+        now: UnixMs,
+        again_at: UnixMs,
+        not_to: Vec<String>,
+        under_way: Vec<i64>,
+    ) -> Later<'_, (Vec<Notice>, Option<UnixMs>)>;
 
     /// Records what became of telling it: done with, or to be tried again then.
     fn settle(&self, notice: i64, again_at: Option<UnixMs>) -> Later<'_, ()>;
@@ -201,6 +231,10 @@ pub trait JobStore: Send + Sync + 'static {
     /// Does what is due: starts what was delayed, gives back what lost its lease, cancels what is too late, deletes what
     /// has expired. Gives the time when there will be something to do, as far as it is known.
     fn tidy(&self, now: UnixMs) -> Later<'_, Option<UnixMs>>;
+
+    /// Some jobs of somebody, or of all, that changed behind this place ([`Job::change`]), the earliest first; and where to
+    /// go on. Without a place there are none, and it goes on from now.
+    fn changed(&self, owner: Option<Owner>, behind: Option<u64>) -> Later<'_, (Vec<Job>, u64)>;
 
     /// Every job that changed, after it did. A reader that falls behind misses some, and is told so.
     fn changes(&self) -> broadcast::Receiver<Arc<Job>>;

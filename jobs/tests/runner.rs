@@ -7,12 +7,12 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
-    time::Duration,
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use futures_util::future::BoxFuture;
 use lineside_jobs::{
-    Answer, Job, JobStore, Limits, NewJob, Outcome, Request, Runner, SqliteStore, Status, Work,
+    Answer, Job, JobStore, Limits, NewJob, Outcome, Request, Runner, SqliteStore, Status, UnixMs, Work,
 };
 use lineside_wire::NodeId;
 use tokio::sync::{Semaphore, watch};
@@ -62,6 +62,12 @@ impl Work for Line {
     }
 }
 
+/// The runner deletes what has expired by the real time.
+fn now() -> UnixMs {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    u64::try_from(since.as_millis()).unwrap()
+}
+
 struct Shop {
     store: Arc<dyn JobStore>,
     line: Arc<Line>,
@@ -74,7 +80,7 @@ impl Shop {
     fn open() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let limits = Limits { free_percent: 0, ..Limits::default() };
-        let store = SqliteStore::open(directory.path(), NodeId::from_bytes([1; 16]), limits, 0).unwrap();
+        let store = SqliteStore::open(directory.path(), NodeId::from_bytes([1; 16]), limits, now()).unwrap();
         let store: Arc<dyn JobStore> = Arc::new(store);
         let line = Arc::new(Line::default());
         let (stop, stopped) = watch::channel(false);
@@ -88,7 +94,7 @@ impl Shop {
         let request =
             Request { method: "POST".into(), target: "/".into(), headers: Vec::new(), body: part.into() };
         let job = NewJob { model: "press".into(), request, ..NewJob::default() };
-        self.store.submit(job, 0).await.unwrap()
+        self.store.submit(job, now()).await.unwrap()
     }
 
     async fn until(&self, job: &Job, status: Status) {
@@ -106,6 +112,10 @@ async fn as_many_run_as_there_is_room_for_and_all_end() {
     let shop = Shop::open();
     let jobs = [shop.submit("a").await, shop.submit("b").await, shop.submit("c").await];
     shop.until(&jobs[1], Status::Running).await;
+    // The store says so before its run has begun.
+    while shop.line.running.load(Ordering::SeqCst) < MACHINES {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     assert_eq!(shop.store.get(jobs[2].id).await.unwrap().unwrap().status, Status::Waiting);
     shop.line.done.0.add_permits(3);
     for job in &jobs {
@@ -120,7 +130,7 @@ async fn a_cancelled_job_stops_and_makes_room() {
     let shop = Shop::open();
     let [one, _two, three] = [shop.submit("a").await, shop.submit("b").await, shop.submit("c").await];
     shop.until(&one, Status::Running).await;
-    shop.store.cancel(one.id, 1).await.unwrap();
+    shop.store.cancel(one.id, now()).await.unwrap();
     shop.until(&three, Status::Running).await;
 }
 
@@ -133,4 +143,24 @@ async fn who_stops_finishes_what_runs() {
     shop.line.done.0.add_permits(1);
     shop.runner.join_next().await.unwrap().unwrap();
     assert_eq!(shop.store.get(running.id).await.unwrap().unwrap().status, Status::Succeeded);
+}
+
+#[tokio::test]
+async fn a_job_that_is_cancelled_and_run_again_at_once_runs_again() {
+    let shop = Shop::open();
+    let job = shop.submit("a").await;
+    shop.until(&job, Status::Running).await;
+    shop.store.cancel(job.id, now()).await.unwrap();
+    shop.store.retry(job.id, now()).await.unwrap();
+    // The second run alone is let go: the first was stopped before.
+    let second = async {
+        while shop.store.get(job.id).await.unwrap().unwrap().attempt != 2
+            || shop.line.running.load(Ordering::SeqCst) != 1
+        {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), second).await.expect("one run is left");
+    shop.line.done.0.add_permits(1);
+    shop.until(&job, Status::Succeeded).await;
 }

@@ -4,13 +4,16 @@ use std::{
     collections::BTreeSet, ffi::OsString, net::SocketAddr, path::Path, process::ExitStatus, time::Duration,
 };
 
+use lineside_jobs::SERVER_VARIABLE;
 use lineside_member::AddressFile;
-use lineside_wire::{MembersResult, ModelState, Role};
+use lineside_wire::{MemberRow, MembersResult, ModelState, Role};
 use rustix::process::Signal;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::{Home, Http, LOOK_EVERY, LabError, Member, Process, Programs, Stop, command, error::OrFail as _};
+use crate::{
+    Home, Http, LOOK_EVERY, LabError, Member, Model, Process, Programs, Stop, command, error::OrFail as _,
+};
 
 /// How long the models may take to load on all nodes.
 const MODELS_WITHIN: Duration = Duration::from_secs(60);
@@ -118,6 +121,9 @@ impl LocalCluster {
         let Start { name, .. } = start;
         let mut command = command(self.program());
         command.args(self.arguments(&start));
+        if let Some(server) = &self.programs.nats_server {
+            command.env(SERVER_VARIABLE, server);
+        }
         let log = self.home.logs().join(format!("{name}.log"));
         let process = Process::start(name, command, &self.home.data(name), &log).or_fail(
             "a member cannot be started",
@@ -288,7 +294,7 @@ impl LocalCluster {
     /// # Errors
     /// A model does not load, a member ended, or time ran out.
     pub async fn wait_for_models(&mut self) -> Result<(), LabError> {
-        let models = self.home.plan().models.len();
+        let models = self.home.plan().models;
         let nodes = self.names(Role::Node).count();
         let until = Instant::now() + MODELS_WITHIN;
         while Instant::now() < until {
@@ -395,16 +401,19 @@ fn alive(list: &MembersResult, nodes: &[&str]) -> usize {
     list.members.iter().filter(|row| row.state == "alive" && is_ours(&row.name)).count()
 }
 
-/// How many living nodes serve so many models.
-pub fn serving(list: &MembersResult, count: usize) -> usize {
-    serving_of(list, count).len()
+/// How many living nodes serve all of these models.
+pub fn serving(list: &MembersResult, models: &[Model]) -> usize {
+    serving_of(list, models).len()
 }
 
-/// The living nodes that serve so many models.
-pub(crate) fn serving_of(list: &MembersResult, count: usize) -> Vec<&str> {
-    let serves_all = |row: &&lineside_wire::MemberRow| {
-        let models = row.member.iter().flat_map(|member| &member.models);
-        row.state == "alive" && models.filter(|model| model.state == ModelState::Ready).count() == count
+/// The living nodes that serve all of these models, in whichever version.
+pub(crate) fn serving_of<'a>(list: &'a MembersResult, models: &[Model]) -> Vec<&'a str> {
+    let serves_all = |row: &&MemberRow| {
+        let there = || row.member.iter().flat_map(|member| &member.models);
+        let serves = |model: &Model| {
+            there().any(|found| found.name.as_str() == model.name && found.state == ModelState::Ready)
+        };
+        row.state == "alive" && models.iter().all(serves)
     };
     list.members.iter().filter(serves_all).map(|row| row.name.as_str()).collect()
 }

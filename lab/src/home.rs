@@ -19,9 +19,19 @@ const ADMIN: &str = "foreman";
 
 /// The settings of every member, so that those of this machine and its user change nothing. One session and one shard
 /// each: all of them share the cores that one would have.
-const SETTINGS: &str = "\
+fn settings(plan: &Plan) -> String {
+    let share = plan.shares;
+    let jobs = if plan.engine.is_empty() {
+        String::new()
+    } else {
+        let secret = format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
+        format!("\n[jobs]\nengine = {:?}\nengine_secret = \"{secret}\"\n", plan.engine)
+    };
+    format!(
+        "\
 [node]
 sessions = 1
+share = {share}
 
 [gateway]
 shards = 1
@@ -30,7 +40,9 @@ rate_per_second = 0
 [log]
 format = \"human\"
 level = \"info\"
-";
+{jobs}"
+    )
+}
 
 /// What a cluster is made of.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +53,10 @@ pub struct Plan {
     pub members: &'static [Member],
     /// What every node serves.
     pub models: &'static [Model],
+    /// Whether the nodes copy models from each other that are pushed to one of them.
+    pub shares: bool,
+    /// Members that run the servers with copies of jobs: three, or none.
+    pub engine: &'static [&'static str],
 }
 
 /// A member of a plan.
@@ -61,6 +77,8 @@ pub struct Model {
     pub onnx: &'static [u8],
     /// Its `model.toml`, if it needs one.
     pub settings: Option<&'static str>,
+    /// What lies beside its file: the tokenizer of a language model, say.
+    pub files: &'static [(&'static str, &'static [u8])],
 }
 
 impl Member {
@@ -106,17 +124,20 @@ impl Home {
         issue(&authority, Role::Client, CLIENT, &home.client(), now)?;
         issue(&authority, Role::Admin, ADMIN, &home.admin(), now)?;
         fs::create_dir(home.logs()).context("no directory for the logs")?;
-        fs::write(home.settings(), SETTINGS).context("the settings cannot be written")?;
+        fs::write(home.settings(), settings(&plan)).context("the settings cannot be written")?;
         home.write_models().context("the models cannot be written")?;
         Ok(home)
     }
 
     /// Writes the models as a repository: `<name>/1/model.onnx`, and `<name>/model.toml` where there is one.
     fn write_models(&self) -> std::io::Result<()> {
-        for Model { name, onnx, settings } in self.plan.models {
+        for Model { name, onnx, settings, files } in self.plan.models {
             let directory = self.models().join(name);
             fs::create_dir_all(directory.join("1"))?;
             fs::write(directory.join("1/model.onnx"), onnx)?;
+            for (file, bytes) in *files {
+                fs::write(directory.join("1").join(file), bytes)?;
+            }
             if let Some(settings) = settings {
                 fs::write(directory.join("model.toml"), settings)?;
             }
@@ -204,7 +225,14 @@ mod tests {
     const PLAN: Plan = Plan {
         cluster: "trial",
         members: &[Member::node("press"), Member::node("weld"), Member::gateway("gateway")],
-        models: &[Model { name: "add", onnx: b"a file", settings: Some("# none") }],
+        models: &[Model {
+            name: "add",
+            onnx: b"a file",
+            settings: Some("# none"),
+            files: &[("labels.txt", b"good")],
+        }],
+        shares: true,
+        engine: &["press", "weld", "gateway"],
     };
 
     #[test]
@@ -227,8 +255,9 @@ mod tests {
         use lineside_member::config::{Sources, load};
         let home = Home::make(PLAN).unwrap();
         let loaded = load(&Sources { file: Some(home.settings()), ..Sources::default() });
-        let sessions = loaded.expect("the settings are valid").config.node.sessions;
-        assert_eq!(sessions.map(std::num::NonZeroU32::get), Some(1));
+        let config = loaded.expect("the settings are valid").config;
+        assert_eq!(config.node.sessions.map(std::num::NonZeroU32::get), Some(1));
+        assert_eq!(config.jobs.engine, PLAN.engine);
     }
 
     #[test]

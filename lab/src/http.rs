@@ -95,6 +95,14 @@ impl Http {
         self.send(Method::GET, path, &[], Bytes::new()).await
     }
 
+    /// Has something deleted.
+    ///
+    /// # Errors
+    /// As [`Http::get`].
+    pub async fn delete(&mut self, path: &str) -> io::Result<HttpAnswer> {
+        self.send(Method::DELETE, path, &[], Bytes::new()).await
+    }
+
     /// Sends a body.
     ///
     /// # Errors
@@ -106,6 +114,14 @@ impl Http {
         body: &[u8],
     ) -> io::Result<HttpAnswer> {
         self.send(Method::POST, path, headers, Bytes::copy_from_slice(body)).await
+    }
+
+    /// Puts a body somewhere.
+    ///
+    /// # Errors
+    /// As [`Http::get`].
+    pub async fn put(&mut self, path: &str, body: &[u8]) -> io::Result<HttpAnswer> {
+        self.send(Method::PUT, path, &[], Bytes::copy_from_slice(body)).await
     }
 
     /// Sends an inference. The deadline is told to the gateway; holding it is the caller's business.

@@ -50,6 +50,8 @@ pub(crate) enum ModelReply {
         values: Vec<f32>,
         /// The node that did the work, if it was named.
         node: String,
+        /// The model's version, if it was named.
+        version: Option<u64>,
     },
     Fault {
         code: String,
@@ -191,7 +193,7 @@ pub(crate) async fn ask_quic(
     match request.send().await {
         Ok(answer) => {
             let values = answer.output(question.output)?.to_vec::<f32>()?;
-            Ok(ModelReply::Answer { values, node: answer.node.to_string() })
+            Ok(ModelReply::Answer { values, node: answer.node.to_string(), version: Some(answer.version.0) })
         }
         Err(error) => {
             let fault = error.fault();
@@ -204,6 +206,7 @@ pub(crate) async fn ask_quic(
 
 #[derive(Deserialize)]
 struct InferResponse {
+    model_version: Option<String>,
     outputs: Vec<Output>,
 }
 
@@ -216,7 +219,8 @@ struct Output {
 fn told(answered: InferResponse, output: &str, node: String) -> anyhow::Result<ModelReply> {
     let found = answered.outputs.into_iter().find(|found| found.name == output);
     let values = found.with_context(|| format!("the answer has no {output}"))?.data;
-    Ok(ModelReply::Answer { values, node })
+    let version = answered.model_version.and_then(|version| version.parse().ok());
+    Ok(ModelReply::Answer { values, node, version })
 }
 
 fn node(answer: &HttpAnswer) -> String {
@@ -306,9 +310,10 @@ mod tests {
 
     #[test]
     fn answers_and_typed_errors_are_told_apart_from_everything_else() {
-        let sum = r#"{"outputs":[{"name":"x","data":[9]},{"name":"sum","data":[4.0,6.0]}]}"#;
-        let answer = ModelReply::Answer { values: vec![4.0, 6.0], node: "press".into() };
-        assert_eq!(read_http(&response(200, sum), "sum").unwrap(), answer);
+        let sum =
+            r#"{"model_version":"3","outputs":[{"name":"x","data":[9]},{"name":"sum","data":[4.0,6.0]}]}"#;
+        let answer = |version| ModelReply::Answer { values: vec![4.0, 6.0], node: "press".into(), version };
+        assert_eq!(read_http(&response(200, sum), "sum").unwrap(), answer(Some(3)));
         let busy = r#"{"error":"full","code":"BUSY","executed":"no","retryable":true}"#;
         let fault = ModelReply::Fault { code: "BUSY".into(), executed: Executed::No, retryable: true };
         assert_eq!(read_http(&response(503, busy), "sum").unwrap(), fault);
@@ -317,7 +322,7 @@ mod tests {
             assert!(read_http(&response(status, body), "sum").is_err(), "{body}");
         }
         let reply = r#"{"id":1,"result":{"outputs":[{"name":"sum","data":[4,6]}]}}"#;
-        assert_eq!(read_rpc(&response(200, reply), "sum").unwrap(), answer);
+        assert_eq!(read_rpc(&response(200, reply), "sum").unwrap(), answer(None));
         let error =
             r#"{"id":1,"error":{"code":-32004,"data":{"name":"BUSY","executed":"no","retryable":true}}}"#;
         assert_eq!(read_rpc(&response(200, error), "sum").unwrap(), fault);

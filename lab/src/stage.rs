@@ -11,6 +11,8 @@ pub struct Programs {
     pub lineside: PathBuf,
     /// The ONNX Runtime library.
     pub onnxruntime: PathBuf,
+    /// What keeps copies of jobs, where the plan has some.
+    pub nats_server: Option<PathBuf>,
 }
 
 /// Who hears how far a run is.

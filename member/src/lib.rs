@@ -46,9 +46,11 @@
 mod authority;
 mod cluster;
 pub mod config;
+mod engine;
 mod error;
 mod gateway;
 mod lifecycle;
+mod models;
 mod rpc;
 
 use std::sync::Arc;
@@ -72,10 +74,18 @@ pub use self::{
         clock_skew::{agreed, is_apart},
     },
     error::{FailureKind, MemberError, reasons},
+    gateway::operators::join_line,
     lifecycle::{
-        bootstrap::IdentityOrigin, cordon::DrainSignal, data_dir::state_directory, node_setup::trial,
-        started::Started, stop::Shutdown, systemd_notify::SystemdNotifier,
+        bootstrap::IdentityOrigin,
+        cordon::DrainSignal,
+        data_dir::{is_in_use, state_directory},
+        node_setup::trial,
+        signals::ReloadSignal,
+        started::Started,
+        stop::Shutdown,
+        systemd_notify::SystemdNotifier,
     },
+    models::{Push, PushError, is_by_removal, signature_path, signed_contents},
 };
 
 /// What a member does.
@@ -103,6 +113,8 @@ pub struct RunOptions {
     pub config_source: ConfigSource,
     /// The order to leave, when it comes by a call.
     pub drain: DrainSignal,
+    /// The order to read the settings again, when it comes by a call.
+    pub reload: ReloadSignal,
     /// Who started it and wants to hear of it.
     pub systemd: Arc<SystemdNotifier>,
     /// The log of this process, whose level admins and settings change.
@@ -147,7 +159,7 @@ pub fn run(config: &Config, roles: Roles, options: &RunOptions) -> Result<Shutdo
     panic_hook::install();
     let runtime = runtime()?;
     let ended = runtime.block_on(async {
-        let mut signals = signals::Signals::listen(options.exit_with_parent, options.drain.clone())?;
+        let mut signals = signals::Signals::listen(options.exit_with_parent, options.drain.clone(), options.reload.clone())?;
         let reloads = signals.reloads();
         let mut running = tokio::select! {
             running = start::start(config, roles, options, reloads) => running?,
@@ -159,7 +171,7 @@ pub fn run(config: &Config, roles: Roles, options: &RunOptions) -> Result<Shutdo
             )),
         };
         let why = running.run_until(signals.first()).await;
-        stop::stop(running, why, signals).await
+        stop::stop(running, why, signals, &options.drain).await
     });
     // Whatever still waits somewhere must not hold up the end.
     runtime.shutdown_background();

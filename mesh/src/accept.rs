@@ -19,7 +19,7 @@ use tracing::{debug, error, warn};
 
 use crate::{
     CloseCode, JOIN_ALPN,
-    config::{CONNECTIONS_MAX, HANDSHAKES_BEFORE_RETRY},
+    config::{CONNECTIONS_MAX, HANDSHAKES_BEFORE_RETRY, LONG_PACKETS_ID_BYTES},
     connect::identify,
     defect,
     enrol::Joins,
@@ -70,7 +70,12 @@ async fn accept(inner: Arc<Inner>) {
 async fn handshake(inner: Arc<Inner>, incoming: Incoming, running: Handshake, strangers: Arc<Strangers>) {
     let remote = incoming.remote_address();
     let progress = inner.around.config.timing.progress;
-    let connecting = match incoming.accept() {
+    let asks_for_long_packets = incoming.orig_dst_cid().len() == LONG_PACKETS_ID_BYTES;
+    let accepted = match inner.long_packets.load_full().filter(|_| asks_for_long_packets) {
+        Some(settings) => incoming.accept_with(settings),
+        None => incoming.accept(),
+    };
+    let connecting = match accepted {
         Ok(connecting) => connecting,
         Err(error) => return debug!(%remote, %error, "handshake failed"),
     };

@@ -61,6 +61,13 @@ const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 /// silently and the path falls back to 1,200 bytes.
 pub const MTU_MAX: u16 = 6_500;
 
+/// Length of the random connection id that a dial with packets over a LAN's 1,452 bytes begins with; others have quinn's 20. It
+/// asks the peer to try such packets as well: which are tried is settled by the first one, before a peer can say anything.
+pub(crate) const LONG_PACKETS_ID_BYTES: usize = 16;
+
+/// How long a connection for large calls, or for tunnels, stays without any.
+const APART_UNUSED_MAX: Duration = Duration::from_secs(60);
+
 /// How a process takes part in the mesh.
 #[derive(Clone, Debug)]
 pub struct MeshConfig {
@@ -75,13 +82,16 @@ pub struct MeshConfig {
     pub mtu_max: u16,
     /// Connections that were dialled and had no call for so long are closed; the next call dials anew. `None` keeps them.
     pub unused_max: Option<Duration>,
+    /// Whether calls over 16 KiB have connections of their own, with packets up to [`MTU_MAX`]: where the path takes them, as on
+    /// one machine or with jumbo frames, they need half of the time and of the CPU.
+    pub large_apart: bool,
 }
 
 impl MeshConfig {
     /// A member that listens there.
     #[must_use]
     pub fn listening(address: SocketAddr) -> Self {
-        Self { listen: Some(address), ..Self::dialling() }
+        Self { listen: Some(address), large_apart: false, ..Self::dialling() }
     }
 
     /// A process that only dials: a client, a gateway's shard.
@@ -93,7 +103,32 @@ impl MeshConfig {
             timing: Timing::default(),
             mtu_max: 1_452,
             unused_max: None,
+            large_apart: true,
         }
+    }
+
+    /// The same process, as it answers who asks for long packets.
+    pub(crate) fn with_long_packets(&self) -> Self {
+        Self { mtu_max: MTU_MAX, ..self.clone() }
+    }
+
+    /// The same process, as it carries its large calls.
+    pub(crate) fn for_large(&self) -> Self {
+        Self {
+            mtu_max: MTU_MAX,
+            unused_max: Some(APART_UNUSED_MAX),
+            large_apart: false,
+            listen: None,
+            ..self.clone()
+        }
+    }
+
+    /// The same process, as it carries tunnels: whoever waits for bytes has to learn soon that none will come.
+    pub(crate) fn for_tunnels(&self) -> Self {
+        let calls = Timing::default();
+        let idle = self.timing.idle.min(calls.idle);
+        let keep_alive = self.timing.keep_alive.min(calls.keep_alive);
+        Self { timing: Timing { idle, keep_alive, ..self.timing }, ..self.for_large() }
     }
 }
 
@@ -141,6 +176,11 @@ impl Timing {
 }
 
 impl MeshConfig {
+    /// Whether packets may be longer than those of a LAN.
+    pub(crate) fn has_long_packets(&self) -> bool {
+        Self::dialling().mtu_max < self.mtu_max
+    }
+
     /// quinn's settings for both sides of a connection.
     pub(crate) fn transport(&self) -> Arc<TransportConfig> {
         let mut transport = TransportConfig::default();

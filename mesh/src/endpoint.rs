@@ -9,12 +9,15 @@ use quinn::{
     Endpoint, EndpointConfig, TokioRuntime,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
 };
-use quinn_proto::HashedConnectionIdGenerator;
+use quinn_proto::{ConnectionIdGenerator as _, HashedConnectionIdGenerator, RandomConnectionIdGenerator};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::{
     BindError, JOIN_ALPN, MeshConfig,
-    config::{ALPN, INCOMING_BYTES_MAX, INCOMING_BYTES_TOTAL_MAX, INCOMING_MAX, SOCKET_BUFFER_BYTES},
+    config::{
+        ALPN, INCOMING_BYTES_MAX, INCOMING_BYTES_TOTAL_MAX, INCOMING_MAX, LONG_PACKETS_ID_BYTES, MTU_MAX,
+        SOCKET_BUFFER_BYTES,
+    },
 };
 
 /// A bound UDP socket with the buffers that bulk transfers need.
@@ -46,7 +49,11 @@ pub(crate) fn dialling_socket() -> (SocketAddr, std::io::Result<std::net::UdpSoc
 ///
 /// The keys for stateless resets and connection ids come from the identity, so that a restarted process can tell
 /// its peers at once that their old connections are gone; they would otherwise wait for the idle timeout.
-pub(crate) fn open(config: &MeshConfig, credentials: &Credentials) -> Result<Endpoint, BindError> {
+pub(crate) fn open(
+    config: &MeshConfig,
+    credentials: &Credentials,
+    server: Option<quinn::ServerConfig>,
+) -> Result<Endpoint, BindError> {
     let identity = credentials.identity();
     let (address, socket) = match config.listen {
         Some(address) => (address, socket(address)),
@@ -58,11 +65,9 @@ pub(crate) fn open(config: &MeshConfig, credentials: &Credentials) -> Result<End
     let mut endpoint_config = EndpointConfig::new(Arc::new(reset_key));
     let secret = identity.derive_secret("lineside quic connection ids");
     let cid_key = u64::from_le_bytes(*secret.first_chunk().expect("a secret has 32 bytes"));
+    // What we take in one packet; how long they are is the sender's affair.
+    endpoint_config.max_udp_payload_size(MTU_MAX).map_err(|error| BindError::Settings(error.to_string()))?;
     endpoint_config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(cid_key)));
-    let server = match config.listen {
-        Some(_) => Some(server(config, credentials, None)?),
-        None => None,
-    };
     Endpoint::new(endpoint_config, server, socket, Arc::new(TokioRuntime))
         .map_err(|source| BindError::Listen { address, source })
 }
@@ -87,6 +92,16 @@ pub(crate) fn server(
     Ok(server)
 }
 
+/// The same, for a dialler that asks for long packets.
+pub(crate) fn with_long_packets(
+    server: &quinn::ServerConfig,
+    config: &MeshConfig,
+) -> Arc<quinn::ServerConfig> {
+    let mut server = server.clone();
+    server.transport_config(config.with_long_packets().transport());
+    Arc::new(server)
+}
+
 /// The settings with which this identity dials.
 pub(crate) fn client(
     config: &MeshConfig,
@@ -97,6 +112,10 @@ pub(crate) fn client(
         .map_err(|error| BindError::Settings(error.to_string()))?;
     let mut client = quinn::ClientConfig::new(Arc::new(tls));
     client.transport_config(config.transport());
+    if config.has_long_packets() {
+        let id = || RandomConnectionIdGenerator::new(LONG_PACKETS_ID_BYTES).generate_cid();
+        client.initial_dst_cid_provider(Arc::new(id));
+    }
     Ok(client)
 }
 

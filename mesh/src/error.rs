@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use lineside_certs::{PeerIdentityError, Refusal, TlsError};
-use lineside_wire::{ClusterId, Fault, NodeId, RunReport};
+use lineside_wire::{ClusterId, Fault, FaultCode, NodeId, RunReport};
 use quinn::{ApplicationClose, ConnectionError, VarInt};
 
 /// Why this process cannot take part in the mesh.
@@ -165,6 +165,18 @@ pub enum CallFailure {
         /// The rule that it broke.
         reason: String,
     },
+}
+
+impl CallFailure {
+    /// Says what to do about a peer that does not know a method which all members of this release have.
+    pub(crate) fn with_upgrade(mut self, method: &str) -> Self {
+        if let Self::Fault { fault, .. } = &mut self
+            && fault.code == FaultCode::MethodNotFound
+        {
+            fault.message = format!("it is of an earlier release, without {method}: upgrade it");
+        }
+        self
+    }
 }
 
 /// Why a connection is closed; the number is on the wire.

@@ -72,6 +72,11 @@ impl FrameReader {
         Self { room, ..self }
     }
 
+    /// The stream behind the last frame, and what has already come of it.
+    pub(crate) fn into_rest(self) -> (RecvStream, Bytes) {
+        (self.stream, self.buffered.freeze())
+    }
+
     /// The next frame; `None` when the peer has finished the stream between two frames.
     pub(crate) async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
         loop {

@@ -3,8 +3,10 @@
 //! Nothing reads ahead: items that were not taken yet wait in the stream's flow-control window, and past that at the
 //! peer, whose service then waits. Dropping the reader stops the stream, which is the cancellation.
 
-use bytes::Bytes;
-use futures_util::{Stream, stream};
+use std::pin::pin;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::{Stream, StreamExt as _, stream};
 use lineside_wire::{Fault, Message, NodeId, RequestId, RunReport, shared_part};
 
 use crate::{
@@ -21,6 +23,25 @@ pub struct Item {
     pub item: Bytes,
     /// Its tensors' bytes, aligned.
     pub payload: Bytes,
+}
+
+/// The payloads of all items as one. Whoever sends more than `most` bytes is not read on.
+///
+/// # Errors
+/// The result does not come to its end, or is longer.
+pub async fn joined_payloads(
+    items: impl Stream<Item = Result<Item, CallFailure>>,
+    most: usize,
+) -> Result<Bytes, String> {
+    let mut items = pin!(items);
+    let mut joined = BytesMut::new();
+    while let Some(item) = items.next().await {
+        joined.extend_from_slice(&item.map_err(|error| error.to_string())?.payload);
+        if most < joined.len() {
+            return Err(format!("the result has more than {most} bytes"));
+        }
+    }
+    Ok(joined.freeze())
 }
 
 /// What a frame on the call's stream means.

@@ -8,6 +8,8 @@
 //!        └─> Responder::item … Responder::answer ──> stream ──> call_streaming(node, request) yields items
 //! ```
 //!
+//! [`Mesh::tunnel`] keeps such a stream open: behind the answer it carries raw bytes, both ways.
+//!
 //! A peer is *up* only after it has answered our hello: with TLS 1.3 a client is connected before the server has
 //! looked at its certificate. Every connection is mutual TLS, and who the peer is comes from its certificate
 //! alone. The mesh matches answers to requests and knows methods by name, to allow them; it does not know what is
@@ -38,8 +40,10 @@ mod handshakes;
 mod items;
 mod mesh;
 mod origin;
+mod pace;
 mod peer;
 mod port_probe;
+mod second_endpoint;
 mod serve;
 mod service;
 mod settings;
@@ -48,6 +52,7 @@ mod standing;
 mod table;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod tunnel;
 
 pub use call::{Destination, Outbound, Reply};
 pub use config::{ALPN, GOSSIP_BYTES_MAX, MTU_MAX, MeshConfig, SHARED_STREAM_BYTES_MAX, Timing};
@@ -55,6 +60,7 @@ pub use enrol::{
     Enrolment, Fingerprint, JOIN_ALPN, JOIN_TIME_MAX, JoinError, RenewExpiredError, join, renew_expired,
 };
 pub use error::{BindError, CallFailure, CloseCode, DialError, Refuser};
-pub use items::Item;
+pub use items::{Item, joined_payloads};
 pub use mesh::{ConnectionInfo, Mesh, Met, Presence, Signs};
 pub use service::{Cancelled, Incoming, NotSent, Responder, Served, Service};
+pub use tunnel::Tunnel;

@@ -6,9 +6,9 @@ use std::{
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
-use futures_util::{Stream, TryFutureExt};
+use futures_util::{Stream, TryFutureExt, future::join_all};
 use lineside_certs::{Credentials, PeerIdentity};
 use lineside_wire::{Greeting, NodeId};
 use quinn::{Endpoint, VarInt};
@@ -21,12 +21,15 @@ use tracing::debug;
 
 use crate::{
     BindError, CallFailure, CloseCode, Destination, DialError, Enrolment, Item, MeshConfig, Outbound, Reply,
-    Service, accept,
+    Service, Tunnel, accept,
     bytes::Rooms,
+    config::SHARED_STREAM_BYTES_MAX,
     dial::Dials,
     endpoint,
     items::Items,
+    pace,
     peer::{Peer, PeerContext},
+    second_endpoint::SecondEndpoint,
     settings::{self, DialSettings},
     table::Table,
 };
@@ -62,8 +65,13 @@ pub(crate) struct Inner {
     pub(crate) dials: Dials,
     /// With what the next connection is dialled.
     pub(crate) dialling: ArcSwap<DialSettings>,
+    /// With what one is accepted whose dialler asks for long packets.
+    pub(crate) long_packets: ArcSwapOption<quinn::ServerConfig>,
     /// Who answers joiners.
     pub(crate) enrolment: watch::Sender<Option<Arc<dyn Enrolment>>>,
+    /// For large calls, and for tunnels.
+    pub(crate) large: SecondEndpoint,
+    pub(crate) tunnels: SecondEndpoint,
     /// Held while settings are made, so that the last ones made are the newest.
     pub(crate) making_settings: Mutex<()>,
     /// Ends what only looks on when nobody holds the mesh any more.
@@ -104,6 +112,16 @@ pub struct Signs {
     pub acknowledged: u64,
 }
 
+impl Signs {
+    /// Those of two connections, as one: another number whenever one of them changes.
+    pub(crate) const fn and(self, other: Self) -> Self {
+        Self {
+            packets: self.packets + other.packets,
+            acknowledged: self.acknowledged.wrapping_add(other.acknowledged),
+        }
+    }
+}
+
 impl Mesh {
     /// Opens the endpoint and begins to accept peers, if the configuration listens.
     ///
@@ -121,7 +139,12 @@ impl Mesh {
         let credentials = credentials.into();
         let changes = credentials.changes();
         let dialling = DialSettings::new(&config, &credentials)?;
-        let endpoint = endpoint::open(&config, &credentials)?;
+        let server = match config.listen {
+            Some(_) => Some(endpoint::server(&config, &credentials, None)?),
+            None => None,
+        };
+        let long_packets = server.as_ref().map(|server| endpoint::with_long_packets(server, &config));
+        let endpoint = endpoint::open(&config, &credentials, server)?;
         let config = Arc::new(config);
         let rooms = Rooms::default();
         let closing = CancellationToken::new();
@@ -133,12 +156,16 @@ impl Mesh {
             tasks: TaskTracker::new(),
             dials: Dials::default(),
             dialling: ArcSwap::from_pointee(dialling),
+            long_packets: ArcSwapOption::new(long_packets),
             enrolment: watch::Sender::new(None),
+            large: SecondEndpoint::default(),
+            tunnels: SecondEndpoint::default(),
             making_settings: Mutex::new(()),
             _dropped: closing.clone().drop_guard(),
             closing,
         }));
         mesh.0.tasks.spawn(settings::follow(Arc::downgrade(&mesh.0), changes, mesh.0.closing.clone()));
+        mesh.0.tasks.spawn(pace::run(mesh.0.closing.clone()));
         if listens {
             mesh.0.tasks.spawn(accept::run(Arc::clone(&mesh.0)));
         }
@@ -167,7 +194,13 @@ impl Mesh {
         to: Destination,
         call: Outbound<P>,
     ) -> Result<Reply, CallFailure> {
-        self.peer(to).await?.call(call).await
+        let is_large = SHARED_STREAM_BYTES_MAX < call.payload.length();
+        let peer = if is_large && self.0.around.config.large_apart {
+            self.peer_for_large(to).await?
+        } else {
+            self.peer(to).await?
+        };
+        peer.call(call).await
     }
 
     /// Sends a notification, which is never answered, over the connection that exists or is dialled now. It is on its
@@ -200,6 +233,51 @@ impl Mesh {
         let mesh = self.clone();
         let items = async move { mesh.peer(to).await?.call_streaming(call).await };
         items.map_ok(Items::into_stream).try_flatten_stream()
+    }
+
+    /// As [`Self::call_streaming`], for a result of many bytes: over the connection for large calls.
+    pub fn call_streaming_large<P: serde::Serialize + Send + 'static>(
+        &self,
+        to: Destination,
+        call: Outbound<P>,
+    ) -> impl Stream<Item = Result<Item, CallFailure>> + Send + use<P> {
+        let mesh = self.clone();
+        let items = async move { mesh.peer_for_large(to).await?.call_streaming(call).await };
+        items.map_ok(Items::into_stream).try_flatten_stream()
+    }
+
+    /// Makes one call on a stream of its own, which then carries raw bytes both ways. On a connection for tunnels alone, so
+    /// that whatever goes through them delays no call.
+    ///
+    /// There is no deadline here but that of dialling. Dropping the future cancels the call at the peer.
+    ///
+    /// # Errors
+    /// As those of [`Mesh::call`]. A peer of an earlier release, which does not know the method, is to be upgraded.
+    pub async fn tunnel<P: serde::Serialize>(
+        &self,
+        to: Destination,
+        call: Outbound<P>,
+    ) -> Result<Tunnel, CallFailure> {
+        let around = &self.0.around;
+        let Some(apart) = self.0.tunnels.open(around, around.config.for_tunnels()) else {
+            let reason = "this machine gives no further UDP socket".to_owned();
+            let error = DialError::Unreachable { address: to.address, reason };
+            return Err(CallFailure::Unreachable { node: to.node, error });
+        };
+        let method = call.method;
+        let opened = apart.peer(to).await?.tunnel(call).await;
+        opened.map_err(|failure| failure.with_upgrade(method))
+    }
+
+    /// The connection for large calls. Where a peer takes no further one, that for all others does as well.
+    async fn peer_for_large(&self, to: Destination) -> Result<Arc<Peer>, CallFailure> {
+        let around = &self.0.around;
+        if let Some(large) = self.0.large.open(around, around.config.for_large())
+            && let Ok(peer) = large.peer(to).await
+        {
+            return Ok(peer);
+        }
+        self.peer(to).await
     }
 
     /// The connection that exists or is dialled now.
@@ -260,7 +338,9 @@ impl Mesh {
     /// there was none is not sent before there is one.
     #[must_use]
     pub fn signs(&self, node: NodeId) -> Option<Signs> {
-        self.0.table.signs(node)
+        let large = self.0.large.get().and_then(|mesh| mesh.0.table.signs(node));
+        let small = self.0.table.signs(node);
+        small.into_iter().chain(large).reduce(Signs::and)
     }
 
     /// The longest that a live peer is quiet on a connection with nothing to do, beside the time of one round trip.
@@ -282,10 +362,23 @@ impl Mesh {
                 peer.close(code);
             }
         }
+        for apart in self.apart() {
+            apart.close_peer(node, code);
+        }
     }
 
     /// Closes all connections and waits, at most a second, until the peers were told.
     pub async fn shutdown(&self) {
+        let apart = join_all(self.apart().map(Self::close));
+        tokio::join!(self.close(), apart);
+    }
+
+    /// The endpoints beside this one.
+    fn apart(&self) -> impl Iterator<Item = &Self> {
+        [&self.0.large, &self.0.tunnels].into_iter().filter_map(SecondEndpoint::get)
+    }
+
+    async fn close(&self) {
         self.0.closing.cancel();
         // Who answers joiners may hold this mesh.
         self.0.enrolment.send_replace(None);

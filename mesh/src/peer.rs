@@ -12,12 +12,12 @@ use std::{
 use bytes::Bytes;
 use lineside_certs::{Credentials, PeerIdentity, Refusal};
 use lineside_wire::{Greeting, RequestId};
-use quinn::{Connection, ConnectionError, VarInt};
+use quinn::{Connection, ConnectionError, SendStream, VarInt};
 use tokio::{task::JoinSet, time::sleep};
 use tracing::{debug, error, info, trace};
 
 use crate::{
-    CallFailure, MeshConfig, Outbound, Presence, Reply, Service,
+    CallFailure, MeshConfig, Outbound, Presence, Reply, Service, Tunnel,
     bytes::{ByteCount, Rooms},
     call::{Answer, read_answer},
     config::{CONNECTION_WINDOW, SHARED_STREAM_BYTES_MAX, Timing},
@@ -65,6 +65,28 @@ impl<'a> OpenCall<'a> {
 impl Drop for OpenCall<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+/// Counts a tunnel as a call until it is dropped, and keeps the peer meanwhile.
+pub(crate) struct OpenTunnel(Arc<Peer>);
+
+impl OpenTunnel {
+    fn begin(peer: &Arc<Peer>) -> Self {
+        peer.open_calls.fetch_add(1, Ordering::AcqRel);
+        Self(Arc::clone(peer))
+    }
+}
+
+impl std::fmt::Debug for OpenTunnel {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("OpenTunnel").field(&self.0.identity.node).finish()
+    }
+}
+
+impl Drop for OpenTunnel {
+    fn drop(&mut self) {
+        self.0.open_calls.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
@@ -317,15 +339,28 @@ impl Peer {
         id: RequestId,
         frame: lineside_wire::EncodedFrame,
     ) -> Result<Answer, BrokenCall> {
-        let mut frames = self.open_stream(frame).await?;
-        let broken = |reason: String| BrokenCall { sent: true, reason };
-        loop {
-            let frame = frames.next().await.map_err(|e| broken(e.to_string()))?;
-            let frame = frame.ok_or_else(|| broken("the peer finished the stream".to_owned()))?;
-            match read_answer(&frame).map_err(broken)? {
-                Some((answered, answer)) if answered == id => return Ok(answer),
-                Some(_) | None => {}
-            }
+        let (mut send, mut frames) = self.open_stream(frame).await?;
+        finish(&mut send)?;
+        answer_to(id, &mut frames).await
+    }
+
+    /// Makes a call whose stream then carries raw bytes.
+    pub(crate) async fn tunnel<P: serde::Serialize>(
+        self: &Arc<Self>,
+        call: Outbound<P>,
+    ) -> Result<Tunnel, CallFailure> {
+        let open = OpenTunnel::begin(self);
+        let id = self.shared.next_id();
+        let node = self.identity.node;
+        let frame = call.frame(id);
+        if let Some(fault) = oversize(&frame, &self.config.limits) {
+            return Err(CallFailure::Fault { node, fault, report: None });
+        }
+        let (send, mut frames) = self.open_stream(frame).await.map_err(|broken| self.lost(broken))?;
+        match answer_to(id, &mut frames).await {
+            Ok(Answer::Reply(_)) => Ok(Tunnel::new(send, frames.into_rest(), Some(open))),
+            Ok(Answer::Fault(fault, report)) => Err(CallFailure::Fault { node, fault, report }),
+            Err(broken) => Err(self.lost(broken)),
         }
     }
 
@@ -342,19 +377,41 @@ impl Peer {
         if let Some(fault) = oversize(&frame, &self.config.limits) {
             return Err(CallFailure::Fault { node, fault, report: None });
         }
-        match self.open_stream(frame).await {
+        let opened = self.open_stream(frame).await;
+        let opened = opened.and_then(|(mut send, frames)| finish(&mut send).map(|()| frames));
+        match opened {
             Ok(frames) => Ok(Items::new(node, id, frames)),
             Err(broken) => Err(self.lost(broken)),
         }
     }
 
-    /// Opens a stream for one request, writes it and finishes: what is read from it answers that request.
-    async fn open_stream(&self, request: lineside_wire::EncodedFrame) -> Result<FrameReader, BrokenCall> {
+    /// Opens a stream for one request and writes it: what is read from it answers that request.
+    async fn open_stream(
+        &self,
+        request: lineside_wire::EncodedFrame,
+    ) -> Result<(SendStream, FrameReader), BrokenCall> {
         let broken = |sent| move |reason: String| BrokenCall { sent, reason };
         let (mut send, recv) = self.connection.open_bi().await.map_err(|e| broken(false)(e.to_string()))?;
         write_frames(&mut send, std::iter::once(request)).await.map_err(|e| broken(true)(e.to_string()))?;
-        send.finish().map_err(|e| broken(true)(e.to_string()))?;
-        Ok(FrameReader::new(recv, self.config.limits, self.config.timing.progress))
+        Ok((send, FrameReader::new(recv, self.config.limits, self.config.timing.progress)))
+    }
+}
+
+/// Says that nothing follows the request.
+fn finish(send: &mut SendStream) -> Result<(), BrokenCall> {
+    send.finish().map_err(|error| BrokenCall { sent: true, reason: error.to_string() })
+}
+
+/// Reads the answer to the one call of a stream.
+async fn answer_to(id: RequestId, frames: &mut FrameReader) -> Result<Answer, BrokenCall> {
+    let broken = |reason: String| BrokenCall { sent: true, reason };
+    loop {
+        let frame = frames.next().await.map_err(|e| broken(e.to_string()))?;
+        let frame = frame.ok_or_else(|| broken("the peer finished the stream".to_owned()))?;
+        match read_answer(&frame).map_err(broken)? {
+            Some((answered, answer)) if answered == id => return Ok(answer),
+            Some(_) | None => {}
+        }
     }
 }
 

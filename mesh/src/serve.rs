@@ -18,11 +18,14 @@ use lineside_wire::{
     Role, decode_part, method, shared_part,
 };
 use quinn::{RecvStream, SendStream, VarInt};
-use tokio::{sync::mpsc, time::Instant};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
 use tracing::debug;
 
 use crate::{
-    Cancelled, Incoming, MeshConfig, Presence, Responder, Served, Service,
+    Cancelled, Incoming, MeshConfig, Presence, Responder, Served, Service, Tunnel,
     bytes::{ByteCount, Room},
     call::not_allowed,
     config::ANSWERS_MAX,
@@ -138,7 +141,14 @@ impl Stream {
                 // The caller no longer reads: none of its calls on this stream is wanted.
                 _ = &mut stopped => return,
             }
+            let tunnel = self.take_tunnel(&mut written);
             if !self.write(&mut written).await {
+                return;
+            }
+            if let Some(tunnel) = tunnel {
+                // Who no longer wants it drops it.
+                drop(tunnel.send(Tunnel::new(self.send, self.reader.into_rest(), None)));
+                while self.later.next().await.is_some() {}
                 return;
             }
         }
@@ -159,6 +169,21 @@ impl Stream {
             self.later.extend(self.calls.frame(&frame));
         }
         Ok(true)
+    }
+
+    /// Who gets the stream once these answers are written. That needs a stream without other calls.
+    fn take_tunnel(&self, written: &mut [Outgoing]) -> Option<oneshot::Sender<Tunnel>> {
+        let is_alone =
+            written.len() == 1 && self.calls.open.calls.len() == 1 && self.calls.refused.is_empty();
+        for answer in written {
+            let Some(tunnel) = answer.tunnel.take() else { continue };
+            if is_alone {
+                return Some(tunnel);
+            }
+            let fault = Fault::new(FaultCode::InvalidRequest, "this call needs a stream of its own");
+            answer.frame = EncodedFrame::error(Some(answer.id), &fault, None);
+        }
+        None
     }
 
     /// Writes answers and refusals; false when the stream is gone.

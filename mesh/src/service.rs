@@ -11,14 +11,16 @@ use std::{
 use bytes::Bytes;
 use lineside_certs::PeerIdentity;
 use lineside_wire::{
-    CallContext, EncodedFrame, Executed, Fault, FaultCode, Limits, PayloadBuilder, RequestId, RunReport,
+    CallContext, Empty, EncodedFrame, Executed, Fault, FaultCode, Limits, PayloadBuilder, RequestId,
+    RunReport,
 };
 use tokio::{
-    sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
     time::Instant,
 };
 
 use crate::{
+    Tunnel,
     bytes::{ByteCount, CountedBytes},
     config::ITEMS_AHEAD_MAX,
     frames::oversize,
@@ -169,6 +171,8 @@ pub(crate) struct Outgoing {
     pub(crate) ahead: Option<OwnedSemaphorePermit>,
     /// Counts until this is dropped.
     pub(crate) bytes: CountedBytes,
+    /// Who gets the stream behind this answer.
+    pub(crate) tunnel: Option<oneshot::Sender<Tunnel>>,
 }
 
 /// Why an item of a streamed result was not sent.
@@ -235,7 +239,7 @@ impl Responder {
         }
         items.next += 1;
         let bytes = place.unwritten.count(frame.len());
-        room.send(Outgoing { id: place.id, frame, ahead: Some(ahead), bytes });
+        room.send(Outgoing { id: place.id, frame, ahead: Some(ahead), bytes, tunnel: None });
         Ok(())
     }
 
@@ -256,6 +260,20 @@ impl Responder {
         self.send(|id| EncodedFrame::error(Some(id), fault, report));
     }
 
+    /// Answers with an empty map and takes the call's stream, which carries raw bytes from then on. To be used in the future
+    /// that [`Service::serve`] gives back as [`Served::Later`], which is dropped with the connection.
+    ///
+    /// # Errors
+    /// The caller cancelled or went away, or has other calls on the stream: that is refused.
+    pub async fn tunnel(mut self) -> Result<Tunnel, NotSent> {
+        let Place { id, answer, unwritten, .. } = self.place.take().ok_or(NotSent::Gone)?;
+        let frame = EncodedFrame::response(id, &Empty {}, None, PayloadBuilder::new());
+        let bytes = unwritten.count(frame.len());
+        let (give, tunnel) = oneshot::channel();
+        drop(answer.send(Outgoing { id, frame, ahead: None, bytes, tunnel: Some(give) }));
+        tunnel.await.map_err(|_| NotSent::Gone)
+    }
+
     fn send(&mut self, frame: impl FnOnce(RequestId) -> EncodedFrame) {
         if let Some(Place { id, answer, limits, unwritten, .. }) = self.place.take() {
             let mut frame = frame(id);
@@ -263,7 +281,7 @@ impl Responder {
                 frame = EncodedFrame::error(Some(id), &Fault { executed: Executed::Yes, ..fault }, None);
             }
             let bytes = unwritten.count(frame.len());
-            drop(answer.send(Outgoing { id, frame, ahead: None, bytes }));
+            drop(answer.send(Outgoing { id, frame, ahead: None, bytes, tunnel: None }));
         }
     }
 }

@@ -50,7 +50,10 @@ impl Inner {
         let enrolment = self.enrolment.borrow().clone();
         let joining = enrolment.map(|enrolment| enrolment.certificates());
         match endpoint::server(config, credentials, joining.as_ref()) {
-            Ok(server) => self.endpoint.set_server_config(Some(server)),
+            Ok(server) => {
+                self.long_packets.store(Some(endpoint::with_long_packets(&server, config)));
+                self.endpoint.set_server_config(Some(server));
+            }
             Err(error) => {
                 error!(%error, "the changed identity cannot be shown; going on with the old one");
             }

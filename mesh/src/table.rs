@@ -45,10 +45,7 @@ impl Table {
             let acknowledged = u64::try_from(stats.path.rtt.as_nanos()).unwrap_or(u64::MAX);
             Signs { packets: stats.udp_rx.datagrams, acknowledged }
         });
-        signs.reduce(|one, other| Signs {
-            packets: one.packets + other.packets,
-            acknowledged: one.acknowledged.wrapping_add(other.acknowledged),
-        })
+        signs.reduce(Signs::and)
     }
 
     /// The connection for what is meant for a member at an address: the newest with that very address, if there is one.

@@ -54,11 +54,15 @@ INTERFACES = {
             {"a": ("tensor(float)", ["n"]), "b": ("tensor(float)", ["n"])},
             {"sum": ("tensor(float)", ["n"])},
         )
-        for name in ("add-fails", "add-hangs")
+        for name in ("add-fails", "add-hangs", "add-offset")
     },
     "accumulate": (
         {"x": ("tensor(float)", ["n"]), "sum": ("tensor(float)", [1])},
         {"total": ("tensor(float)", [1]), "sum_next": ("tensor(float)", [1])},
+    ),
+    "marks": (
+        {"image": ("tensor(float)", [1, 1, 240, 320])},
+        {"boxes": ("tensor(float)", [12, 4]), "scores": ("tensor(float)", [12])},
     ),
     "mlp": ({"x": ("tensor(float)", ["batch", 784])}, {"y": ("tensor(float)", ["batch", 10])}),
 }
@@ -84,7 +88,7 @@ def check():
 def check_files(hold):
     served = [surface.NAME, vibration.NAME, "add", tasks.COLOR, tasks.EMBED]
     slow = ["slow-add", "slow-add-twice", "slow-add-fourfold"]
-    for root, names in (SERVED, served), (TESTED, [*slow, "add-fails", "add-hangs", "divide", "echo", "accumulate", "mlp"]):
+    for root, names in (SERVED, served), (TESTED, [*slow, "add-fails", "add-hangs", "add-offset", "divide", "echo", "accumulate", "marks", "mlp"]):
         for name in names:
             path = model_file(root, name)
             model = onnx.load(path)
@@ -176,6 +180,7 @@ def check_plain(hold):
 
     check_faulty(hold)
     check_divide(hold)
+    check_marks(hold)
     echo = Model(model_file(TESTED, "echo"))
     hold("echo: one tensor for each datatype", len(echo.interface()[0]) == len(plain.DATATYPES))
     given = {f"in_{name.lower()}": values(name) for name in plain.DATATYPES}
@@ -189,6 +194,15 @@ def check_plain(hold):
         hold("broken: refused", False)
     except Exception as refusal:  # ONNX Runtime's own type for this has no public name.
         hold("broken: refused", "INVALID_PROTOBUF" in str(refusal))
+
+
+def check_marks(hold):
+    picture = np.full((1, 1, 240, 320), 0.8, np.float32)
+    picture[0, 0, 100:110, 170:200] = 0.1
+    answer = Model(model_file(TESTED, "marks")).run(image=picture)
+    best = answer["scores"].argmax()
+    hold("marks: a box around a mark", answer["boxes"][best].tolist() == [170, 100, 200, 110])
+    hold("marks: and no other", (answer["scores"] > 0.7).sum() == 1)
 
 
 def check_divide(hold):
@@ -213,6 +227,11 @@ def check_faulty(hold):
         hold("add-fails: fails", False)
     except Exception as refusal:  # As above.
         hold("add-fails: fails", "out of data bounds" in str(refusal))
+
+    offset = Model(model_file(TESTED, "add-offset")).run(**real)["sum"]
+    hold("add-offset: adds its own number", offset.tolist() == [7 + plain.OFFSET])
+    in_file = model_file(TESTED, "add-offset").read_bytes().count(plain.OFFSET.tobytes())
+    hold("add-offset: has it in one place", in_file == 1)
 
     hangs = Model(model_file(TESTED, "add-hangs"))
     options = onnxruntime.RunOptions()

@@ -37,6 +37,18 @@ def add():
     return graph.model("add", [vector("a"), vector("b")], [vector("sum")], "sum = a + b, element by element.")
 
 
+# What `add-offset` adds beside the numbers, until a test writes another number over it.
+OFFSET = np.float32(1)
+
+
+def add_offset():
+    """`add`, and a number of its own: with another one in each file, answers tell which version they are of."""
+    graph = Graph()
+    offset = graph.constant("offset", OFFSET)
+    graph.node("Add", [graph.node("Add", ["a", "b"], "quick_sum"), offset], "sum")
+    return graph.model("add", [vector("a"), vector("b")], [vector("sum")], "sum = a + b + offset, element by element.")
+
+
 def divide():
     """Whole numbers. What has no quotient, the smallest number by -1, ends the process that asks a processor for it."""
     graph = Graph()
@@ -189,6 +201,54 @@ def accumulate():
         [vector("x"), tensor("sum", "FLOAT", one)],
         [tensor("total", "FLOAT", one), tensor("sum_next", "FLOAT", one)],
         "total = sum + all of x, which is also the next sum.",
+    )
+
+
+# Fields of a picture, each with a mark at most.
+MARKS_ROWS, MARKS_COLUMNS, MARKS_SIDE = 3, 4, 80
+
+MARKS_SETTINGS = """\
+# Finds dark marks on a light part, one in each twelfth of the picture.
+[predict]
+channels = "gray"
+resize = "stretch"
+boxes = "xyxy"
+boxes_output = "boxes"
+scores_output = "scores"
+labels = ["mark"]
+threshold = 0.7
+
+[predict.verdict]
+ok = []
+"""
+
+
+def marks():
+    """The box around what is dark, in each of twelve fields."""
+    rows, columns, side = MARKS_ROWS, MARKS_COLUMNS, MARKS_SIDE
+    graph = Graph()
+    sides = graph.node("Reshape", ["image", graph.constant("sides", np.int64([rows, side, columns, side]))], "cut")
+    apart = graph.node("Transpose", [sides], "apart", perm=[0, 2, 1, 3])
+    fields = graph.node("Reshape", [apart, graph.constant("fields", np.int64([-1, side, side]))], "field")
+    darkness = graph.node("Sub", [graph.constant("white", np.float32(1)), fields], "darkness")
+    is_dark = graph.node("Greater", [darkness, graph.constant("dark", np.float32(0.7))], "is_dark")
+    mark = graph.node("Cast", [is_dark], "mark", to=1)  # 1 is FLOAT.
+    corners = []
+    for last in 0, 1:
+        for name, axis in ("column", 1), ("row", 2):
+            there = graph.node("ReduceMax", [mark], f"{name}{last}", axes=[axis], keepdims=0)
+            at = graph.node("ArgMax", [there], f"at_{name}{last}", axis=1, keepdims=1, select_last_index=last)
+            corners.append(graph.node("Cast", [at], f"corner_{name}{last}", to=1))
+    field = [[column * side, row * side] for row in range(rows) for column in range(columns)]
+    # A box ends behind its last pixel.
+    begins = graph.constant("begins", np.float32([[x, y, x + 1, y + 1] for x, y in field]))
+    graph.node("Add", [graph.node("Concat", corners, "corners", axis=1), begins], "boxes")
+    graph.node("ReduceMax", [darkness], "scores", axes=[1, 2], keepdims=0)
+    return graph.model(
+        "marks",
+        [tensor("image", "FLOAT", [1, 1, rows * side, columns * side])],
+        [tensor("boxes", "FLOAT", [rows * columns, 4]), tensor("scores", "FLOAT", [rows * columns])],
+        "A grey picture, 0..1, in; a box and how dark it is for each of twelve fields out.",
     )
 
 

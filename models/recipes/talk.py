@@ -1,7 +1,7 @@
 """A language model that says the alphabet, with the files of a folder as on Hugging Face.
 
-Behind a letter comes the next one, behind `z` the end, behind `~` another one for ever, and behind everything else `a`: what
-it answers is known before. Its attention has a part in that, too small to change a letter.
+Behind a letter comes the next one, behind `z` the end, behind `Z` again `A`, behind `~` another one for ever, and behind
+everything else `a`: what it answers is known before. Its attention has a part in that, too small to change a letter.
 """
 
 import json
@@ -46,6 +46,9 @@ def following():
     for letter in range(ord("a"), ord("z")):
         after[letter] = letter + 1
     after[ord("z")] = END
+    for letter in range(ord("A"), ord("Z")):
+        after[letter] = letter + 1
+    after[ord("Z")] = ord("A")
     after[ord("~")] = ord("~")
     return after
 
@@ -108,11 +111,16 @@ def graph():
     return model.SerializeToString(deterministic=True)
 
 
-def tokenizer():
-    """As the library `tokenizers` reads it: each byte is a token, under the letter that byte-level tokenizers give it."""
+def letters():
+    """The letter that byte-level tokenizers give to each byte."""
     plain = [*range(33, 127), *range(161, 173), *range(174, 256)]
     strange = [byte for byte in range(256) if byte not in plain]
-    letters = {byte: chr(byte) for byte in plain} | {byte: chr(256 + at) for at, byte in enumerate(strange)}
+    return {byte: chr(byte) for byte in plain} | {byte: chr(256 + at) for at, byte in enumerate(strange)}
+
+
+def tokenizer():
+    """As the library `tokenizers` reads it: each byte is a token."""
+    letter = letters()
     bytes_ = {"type": "ByteLevel", "add_prefix_space": False, "trim_offsets": True, "use_regex": False}
     end = {"id": END, "content": "<end>", "single_word": False, "lstrip": False, "rstrip": False, "normalized": False}
     document = {
@@ -124,6 +132,6 @@ def tokenizer():
         "pre_tokenizer": bytes_,
         "post_processor": None,
         "decoder": bytes_,
-        "model": {"type": "BPE", "vocab": {letters[byte]: byte for byte in range(256)}, "merges": []},
+        "model": {"type": "BPE", "vocab": {letter[byte]: byte for byte in range(256)}, "merges": []},
     }
     return json.dumps(document, indent=1) + "\n"

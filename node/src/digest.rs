@@ -1,8 +1,14 @@
 //! SHA-256, as hexadecimal digits: how a model's files, and what was found about them, are named.
 
-use std::fmt::Write as _;
+use std::{
+    fmt::Write as _,
+    io::{self, Read},
+};
 
 use aws_lc_rs::digest::{Context, SHA256};
+
+/// What is read of a file at once.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// A hash in the making.
 #[derive(Clone)]
@@ -24,6 +30,20 @@ impl Sha256 {
             let _infallible = write!(digits, "{byte:02x}");
         }
         digits
+    }
+
+    /// The hash of all that can be read.
+    pub(crate) fn of_file(mut file: impl Read) -> io::Result<String> {
+        let mut hash = Self::new();
+        let mut chunk = vec![0; CHUNK_BYTES];
+        loop {
+            match file.read(&mut chunk) {
+                Ok(0) => return Ok(hash.finish()),
+                Ok(read) => hash.update(&chunk[..read]),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// The hash of these bytes.

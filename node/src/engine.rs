@@ -37,9 +37,12 @@ use std::{
 use lineside_wire::{InvalidTensor, Tensor, TensorSpec};
 
 pub(crate) use decoder::{Decoder, DecoderInfo, DecoderSpec, Logits, Next, TensorNames};
+pub(crate) use kept::forget as forget_kept;
 pub(crate) use library::{LibraryError, OnnxRuntime};
+pub(crate) use trim::varint;
 
 use crate::{
+    load_check::{BegunOpening, CheckedFiles},
     scan::{ScanError, ScannedModel, scan},
     settings::{Execution, ModelLimits},
 };
@@ -93,6 +96,27 @@ pub(crate) struct Options {
     pub(crate) cache: Option<PathBuf>,
     /// The model's hash, which names what is kept.
     pub(crate) sha256: String,
+    /// Where somebody is asked whether it may be loaded. Whoever opens it again asks this, too.
+    pub(crate) checked: Option<CheckedFiles>,
+}
+
+impl Options {
+    /// Before the model is opened: [`Self::confirm`] wants it afterwards.
+    pub(crate) fn begin(&self) -> Option<BegunOpening> {
+        self.checked.as_ref().map(CheckedFiles::begin)
+    }
+
+    /// Whether what was just opened may be used.
+    ///
+    /// # Errors
+    /// Its files are not those that were checked.
+    pub(crate) fn confirm(&self, begun: Option<&BegunOpening>) -> Result<(), OpenError> {
+        let confirmed = begun.map_or(Ok(()), BegunOpening::confirm);
+        if confirmed.is_err() {
+            self.cache.iter().for_each(|cache| forget_kept(cache, &self.sha256));
+        }
+        confirmed.map_err(OpenError::Unchecked)
+    }
 }
 
 impl Default for Options {
@@ -105,6 +129,7 @@ impl Default for Options {
             execution: Execution::default(),
             cache: None,
             sha256: String::new(),
+            checked: None,
         }
     }
 }
@@ -225,6 +250,9 @@ pub(crate) enum OpenError {
     /// The process that it is to run in does not come about.
     #[error("{0}")]
     Isolated(String),
+    /// Its files are not those that were checked.
+    #[error("{0}")]
+    Unchecked(String),
     /// Anything else the engine found.
     #[error("the engine refused the model: {0}")]
     Refused(String),

@@ -16,6 +16,7 @@ use serde::Serialize;
 
 use crate::{
     engine::{Engine, OnnxRuntime},
+    generate::GgufFacts,
     opening::ModelOpener,
     policy,
     repository::{self, Files, RefusedEntry, VersionId},
@@ -134,6 +135,9 @@ pub struct FileFacts {
     pub opsets: Vec<(String, i64)>,
     /// Who made it, as it says itself.
     pub producer: String,
+    /// Of a language model in a GGUF file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gguf: Option<GgufFacts>,
 }
 
 /// Why a repository cannot be looked at.
@@ -194,7 +198,15 @@ fn opener(models: &Path, opening: &Opening) -> Result<ModelOpener, ExamineError>
     // One session is enough to see, and nothing of it is kept.
     let sessions = NonZeroUsize::MIN;
     let engine: Arc<dyn Engine> = Arc::new(engine);
-    Ok(ModelOpener { engine, repository: models.to_owned(), library, sessions, trial, cache: None })
+    Ok(ModelOpener {
+        engine,
+        repository: models.to_owned(),
+        library,
+        sessions,
+        trial,
+        schema_trial: None,
+        cache: None,
+    })
 }
 
 fn look(
@@ -321,6 +333,7 @@ fn one(
         external: scanned.external,
         opsets: scanned.domains,
         producer: scanned.producer,
+        gguf: scanned.gguf,
     };
     let mut version = ExaminedVersion {
         version: number,

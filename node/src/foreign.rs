@@ -3,7 +3,7 @@
 //! Whoever copies a `best.pt` into the repository is told what it is and what to do, in the place of words about protobuf
 //! or none at all. A file is known by its name or by its first bytes. Pure.
 
-use std::fmt;
+use std::{ffi::OsStr, fmt};
 
 /// As many first bytes as [`Foreign::by_bytes`] looks at.
 pub(crate) const HEAD_BYTES: usize = 512;
@@ -42,7 +42,6 @@ impl Foreign {
             "h5" | "hdf5" | "keras" => Self::Keras,
             "pkl" | "pickle" | "joblib" => Self::Pickle,
             "safetensors" => Self::SafeTensors,
-            "gguf" => Self::Gguf,
             "engine" | "plan" | "trt" | "ort" | "mlmodel" => Self::Compiled,
             "zip" | "tar" | "gz" | "tgz" | "7z" | "rar" | "xz" | "bz2" | "zst" => Self::Archive,
             "part" | "partial" | "filepart" | "crdownload" | "download" | "tmp" if is_model(stem) => {
@@ -50,7 +49,7 @@ impl Foreign {
             }
             _ => return None,
         };
-        let model = is_model(stem).then(|| &stem[..stem.len() - ENDING.len()]);
+        let model = is_model(stem).then(|| stem.rsplit_once('.').map_or(stem, |(model, _)| model));
         Some((model.unwrap_or(stem), kind))
     }
 
@@ -109,7 +108,7 @@ impl fmt::Display for Foreign {
             Self::SafeTensors => {
                 "weights without their network: export both with `optimum-cli export onnx --model DIRECTORY OUTPUT`"
             }
-            Self::Gguf => "a language model of llama.cpp, which is not served here",
+            Self::Gguf => "a language model of llama.cpp: its name has to end with .gguf",
             Self::Compiled => {
                 "compiled for one device: copy the ONNX model that it was made of, and name the device in [execution]"
             }
@@ -121,13 +120,24 @@ impl fmt::Display for Foreign {
     }
 }
 
-/// How names of models end.
+/// How names of models end: of ONNX, and of llama.cpp.
 const ENDING: &str = ".onnx";
+const GGUF_ENDING: &str = ".gguf";
 
-/// Whether a file's name is that of an ONNX model. Windows keeps names in the letter case that somebody typed once.
+/// Whether a file's name is that of a model.
 pub(crate) fn is_model(name: &str) -> bool {
-    let start = name.len().checked_sub(ENDING.len()).filter(|start| *start > 0);
-    start.and_then(|start| name.get(start..)).is_some_and(|ending| ending.eq_ignore_ascii_case(ENDING))
+    ends_with(name, ENDING) || is_gguf(name)
+}
+
+/// Whether a file's name or path is that of a language model of llama.cpp.
+pub(crate) fn is_gguf(path: impl AsRef<OsStr>) -> bool {
+    ends_with(&path.as_ref().to_string_lossy(), GGUF_ENDING)
+}
+
+/// Windows keeps names in the letter case that somebody typed once.
+fn ends_with(name: &str, expected: &str) -> bool {
+    let start = name.len().checked_sub(expected.len()).filter(|start| *start > 0);
+    start.and_then(|start| name.get(start..)).is_some_and(|ending| ending.eq_ignore_ascii_case(expected))
 }
 
 #[cfg(test)]
@@ -143,7 +153,13 @@ mod tests {
         for other in ["README.md", "weld.toml", "labels.txt", "weld.onnx.data", "notes.tmp", ".pt", "weld"] {
             assert_eq!(Foreign::by_name(other), None, "{other}");
         }
-        assert!(is_model("weld.ONNX") && is_model("ä.Onnx") && !is_model(".onnx") && !is_model("onnx"));
+        assert!(
+            is_model("weld.ONNX")
+                && is_model("ä.Onnx")
+                && is_model("talk.GGUF")
+                && !is_model(".onnx")
+                && !is_model("onnx")
+        );
     }
 
     #[test]

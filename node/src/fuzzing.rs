@@ -10,7 +10,19 @@ const REASON_BYTES_MAX: usize = 2048;
 /// # Panics
 /// A reason repeats what the file says without measure.
 pub fn model(bytes: &[u8]) -> bool {
-    let Some(reason) = crate::scan::refusal(bytes) else { return true };
+    is_taken(crate::scan::refusal(bytes))
+}
+
+/// The bytes of a language model in the form of llama.cpp, likewise.
+///
+/// # Panics
+/// As [`model`].
+pub fn gguf(bytes: &[u8]) -> bool {
+    is_taken(crate::generate::gguf::refusal(bytes))
+}
+
+fn is_taken(reason: Option<String>) -> bool {
+    let Some(reason) = reason else { return true };
     assert!(reason.len() <= REASON_BYTES_MAX, "a reason of {} bytes", reason.len());
     false
 }

@@ -15,12 +15,14 @@
 //! together end with the model's context.
 //!
 //! ```no_run
-//! # use lineside_node::{Generator, GeneratorConfig, GenerateRequest, ChatMessage, Prompt, runtime};
+//! # use lineside_node::{
+//! #     Generator, GeneratorConfig, GenerateRequest, ChatMessage, Prompt, TemplateOptions, runtime,
+//! # };
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let config = GeneratorConfig::new(runtime::find(None)?.path);
 //! let generator = Generator::open("models/real/smollm2/1".as_ref(), &config)?;
 //! let messages = vec![ChatMessage::new("user", "Why do bearings wear?")];
-//! let prompt = Prompt::Chat { messages, tools: None };
+//! let prompt = Prompt::Chat { messages, tools: None, template_options: TemplateOptions::new() };
 //! let mut answer = generator.generate(GenerateRequest { prompt, ..GenerateRequest::default() })?;
 //! while let Some(token) = answer.next().await {
 //!     print!("{}", token.text);
@@ -31,8 +33,11 @@
 //! # }
 //! ```
 
+mod answer_text;
+mod constraint;
 mod document;
 mod folder;
+pub(crate) mod gguf;
 mod opening;
 mod reader;
 mod request;
@@ -44,6 +49,7 @@ mod template;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod tools;
 mod worker;
 
 use std::{
@@ -60,17 +66,21 @@ use std::{
 };
 
 use crossbeam_channel::{Sender, TrySendError, bounded};
-pub use lineside_wire::FinishReason;
 use lineside_wire::{Fault, FaultCode};
+pub use lineside_wire::{FinishReason, ToolCall};
 use tokio::sync::{mpsc, oneshot};
 
+pub use constraint::{ResponseFormat, SchemaTrial};
 pub use folder::FolderError;
+pub use gguf::GgufFacts;
 pub use request::{
-    ChatMessage, Finished, GenerateRequest, GeneratedToken, LikelyToken, Logprobs, Prompt, SamplingOptions,
-    Usage,
+    AnswerBegun, ChatMessage, Finished, GenerateRequest, GeneratedToken, LikelyToken, Logprobs, Prompt,
+    SamplingOptions, TemplateOptions, Usage,
 };
 pub use sampling::Sampling;
+pub use tools::ToolChoice;
 
+pub(crate) use constraint::{MARK as GRAMMAR_MARK, child as prepare_grammar};
 pub(crate) use folder::{folder_of, graph_in};
 pub(crate) use opening::config;
 pub(crate) use serve::TextsRunning;
@@ -78,10 +88,12 @@ pub(crate) use serve::TextsRunning;
 use crate::{
     engine::{Decoder, DecoderInfo, DecoderSpec, OnnxRuntime, STACK_BYTES, Stopper},
     model::ThreadGuard,
+    worker::yield_to_the_network,
 };
 #[cfg(test)]
 pub(crate) use tokens::tests::bytes_file;
 
+use constraint::Constraints;
 use folder::TextFolder;
 use reader::{Reader, Unread};
 use request::check;
@@ -104,6 +116,8 @@ pub struct GeneratorConfig {
     pub context_max: Option<NonZeroUsize>,
     /// Most bytes of the cache for what was read and written. Only what is used takes memory.
     pub cache_bytes_max: usize,
+    /// Who prepares schemas first that may take much memory; `None` has them prepared here at once, whatever they take.
+    pub schema_trial: Option<SchemaTrial>,
 }
 
 impl GeneratorConfig {
@@ -116,6 +130,7 @@ impl GeneratorConfig {
             threads: thread::available_parallelism().unwrap_or(NonZeroUsize::MIN),
             context_max: None,
             cache_bytes_max: 4 << 30,
+            schema_trial: None,
         }
     }
 }
@@ -154,8 +169,12 @@ pub struct GeneratorInfo {
     pub token_bytes: usize,
     /// Whether it answers messages; else it only goes on with texts.
     pub chats: bool,
+    /// Whether it calls tools, in a way that is known here.
+    pub calls_tools: bool,
     /// What the person who put it there should know.
     pub findings: Vec<String>,
+    /// The hash of its tokenizer, templates and settings.
+    pub files: String,
 }
 
 /// A loaded language model. When it is dropped, what was asked for is still answered.
@@ -186,19 +205,33 @@ impl Generator {
             cache_bytes_max: config.cache_bytes_max,
             threads: config.threads.get(),
         };
-        let decoder =
-            runtime.open_decoder(&spec).map_err(|error| GeneratorError::Model(error.to_string()))?;
-        Self::start(folder, decoder)
+        // The engine's own threads have the priority of the one that opens the model.
+        let open = || {
+            yield_to_the_network();
+            runtime.open_decoder(&spec)
+        };
+        let decoder = thread::scope(|scope| {
+            let opener = text_thread("lineside-text").spawn_scoped(scope, open)?;
+            let opened = opener.join().expect("the engine's panics are caught");
+            opened.map_err(|error| GeneratorError::Model(error.to_string()))
+        })?;
+        Self::start(folder, decoder, config.schema_trial.clone())
     }
 
-    fn start(folder: TextFolder, mut decoder: Box<dyn Decoder>) -> Result<Self, GeneratorError> {
-        let TextFolder { end_tokens, sampling, tokenizer, template, .. } = folder;
+    fn start(
+        folder: TextFolder,
+        mut decoder: Box<dyn Decoder>,
+        schema_trial: Option<SchemaTrial>,
+    ) -> Result<Self, GeneratorError> {
+        let TextFolder { end_tokens, sampling, tokenizer, template, files, .. } = folder;
         // A model that cannot read one token serves nobody, and the first caller need not wait for what this prepares.
         decoder
             .read(0, 0, &[end_tokens.first().copied().unwrap_or_default()])
             .map_err(|error| GeneratorError::Model(format!("the model fails on its first token: {error}")))?;
         let DecoderInfo { rows, context, token_bytes, findings } = decoder.info().clone();
-        let info = GeneratorInfo { context, rows, token_bytes, chats: template.is_some(), findings };
+        let calls_tools = template.as_ref().is_some_and(|template| template.tool_syntax().is_some());
+        let chats = template.is_some();
+        let info = GeneratorInfo { context, rows, token_bytes, chats, calls_tools, findings, files };
         let tokenizer = Arc::new(tokenizer);
         let closing = Arc::new(AtomicBool::new(false));
         let stopper = decoder.stopper();
@@ -208,6 +241,7 @@ impl Generator {
         let reader = Reader {
             tokenizer: Arc::clone(&tokenizer),
             template,
+            constraints: Constraints::new(Arc::clone(&tokenizer), end_tokens.clone(), schema_trial),
             sampling,
             context,
             unread: to_read,
@@ -222,11 +256,11 @@ impl Generator {
             orders: taken,
             closing: Arc::clone(&closing),
         };
-        let thread = |name: &str| thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES);
-        thread("lineside-prompt").spawn(move || reader.run())?;
+        text_thread("lineside-prompt").spawn(move || reader.run())?;
         let held = Arc::new(Mutex::new(Vec::new()));
         let at_end = Arc::clone(&held);
-        thread("lineside-text").spawn(move || {
+        text_thread("lineside-text").spawn(move || {
+            yield_to_the_network();
             worker.run();
             at_end.lock().unwrap_or_else(PoisonError::into_inner).clear();
         })?;
@@ -268,6 +302,10 @@ impl Generator {
         self.closing.store(true, Ordering::Release);
         self.stopper.stop();
     }
+}
+
+fn text_thread(name: &str) -> thread::Builder {
+    thread::Builder::new().name(name.to_owned()).stack_size(STACK_BYTES)
 }
 
 /// A text that is being written.

@@ -20,6 +20,7 @@ use lineside_wire::{
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
+    rollout::RolloutReply,
     service::{ModelCall, NodeService},
     watch::Watch,
 };
@@ -49,6 +50,8 @@ pub(crate) enum Reply {
     Peer(Responder),
     /// To a caller in this process, who cancels by this flag.
     Here(oneshot::Sender<Result<Inferred, Failed>>, Cancelled),
+    /// To one of them, by way of a new version's rollout.
+    Rollout(Box<RolloutReply>),
 }
 
 impl From<Responder> for Reply {
@@ -63,6 +66,7 @@ impl Reply {
         match self {
             Self::Peer(responder) => responder.cancelled(),
             Self::Here(_, cancelled) => cancelled.clone(),
+            Self::Rollout(reply) => reply.cancelled(),
         }
     }
 
@@ -78,6 +82,7 @@ impl Reply {
                 // Fails only when the caller went away meanwhile.
                 drop(caller.send(outcome));
             }
+            Self::Rollout(reply) => reply.answer(result, report, payload),
         }
     }
 
@@ -86,6 +91,7 @@ impl Reply {
         match self {
             Self::Peer(responder) => responder.fail(fault, report),
             Self::Here(caller, _) => drop(caller.send(Err((fault.clone(), report.cloned())))),
+            Self::Rollout(reply) => reply.fail(fault, report),
         }
     }
 }
@@ -162,7 +168,7 @@ impl NodeService {
         if !is_sendable || node_state.is_draining() {
             return None;
         }
-        let model = node_state.loaded_models.find(&params.model, params.version).ok()?;
+        let model = node_state.find(params).ok()?;
         let (sender, answer) = oneshot::channel();
         let cancelled = Cancelled::default();
         let arrived = Instant::now();
@@ -175,7 +181,7 @@ impl NodeService {
             reply: Reply::Here(sender, cancelled.clone()),
         };
         let watch = Arc::clone(&node_state.watch);
-        node_state.infer_with(&model, params.clone(), call);
+        node_state.infer_by_rollout(&model, params.clone(), call);
         Some(InProcessCall { answer, cancelled, watch, is_answered: false })
     }
 }

@@ -229,7 +229,9 @@ impl Isolation {
 
     fn relocate(&self, load: &Load, isolate: bool) -> Result<(), OpenError> {
         let sessions: Vec<_> = load.sessions.iter().filter_map(Weak::upgrade).collect();
+        let begun = load.options.begin();
         let opened = self.open_at(isolate, &load.model, &load.options)?;
+        load.options.confirm(begun.as_ref())?;
         for (session, next) in sessions.iter().zip(opened.sessions) {
             session.replace(next);
         }
@@ -263,7 +265,14 @@ impl Isolation {
         };
         let IsolationConfig { program, arguments, .. } = self.config.clone();
         let order = Order::new(&self.library, model, options, self.cache.as_deref());
-        let launch = Arc::new(Launch { program, arguments, order, killed: Box::new(killed) });
+        let options = Options { cache: self.cache.clone(), ..options.clone() };
+        let launch = Arc::new(Launch {
+            program,
+            arguments,
+            order,
+            options: options.clone(),
+            killed: Box::new(killed),
+        });
         let start = || {
             ProcessSession::start(Arc::clone(&launch)).map_err(|error| {
                 OpenError::Isolated(format!("a process of its own cannot be started: {error}"))

@@ -23,13 +23,14 @@
 //! and `generate/tokens.rs` name `tokenizers`, only `reload.rs` names `notify`, only `settings/` reads TOML. A call that
 //! was accepted is answered, whatever the engine does: a panic in it costs the calls of one run and one session, which is
 //! opened anew. A model that does not load is listed with its reason and changes nothing for the others. No lock is on the
-//! path of a call, but for a look-up among the sequences of a model with a state, and in `pending_loads` for a model that
-//! is not loaded. No link leads out of the repository, and no file that a model names for its weights lies outside its own
-//! directory: `scan` looks before ONNX Runtime does. This crate knows no gateway and no HTTP.
+//! path of a call, but for a look-up among the sequences of a model with a state, in `pending_loads` for a model that is not
+//! loaded, and in `rollout` while a new version proves itself. No link leads out of the repository, and no file that a model
+//! names for its weights lies outside its own directory: `scan` looks before ONNX Runtime does. This crate knows no gateway and
+//! no HTTP.
 //!
 //! ```no_run
 //! # use std::{num::NonZeroUsize, time::Duration};
-//! # use lineside_node::{ModelControl, Node, NodeConfig, runtime};
+//! # use lineside_node::{ClusterModels, ModelControl, Node, NodeConfig, runtime};
 //! # async fn example(id: lineside_wire::NodeId) -> Result<(), Box<dyn std::error::Error>> {
 //! let config = NodeConfig {
 //!     models: "models/repository".into(),
@@ -41,8 +42,12 @@
 //!     on_demand: false,
 //!     memory_max: None,
 //!     trial: None,
+//!     schema_trial: None,
 //!     isolation: None,
 //!     cache: None,
+//!     cluster: ClusterModels::default(),
+//!     rollouts: None,
+//!     load_check: None,
 //! };
 //! let node = Node::start(config, id)?;
 //! let service = node.service(); // For the mesh, which serves peers with it.
@@ -64,9 +69,11 @@ mod examine;
 mod foreign;
 pub mod fuzzing;
 mod generate;
+mod golden;
 mod in_process;
 mod isolation;
 mod joining;
+mod load_check;
 mod loaded_models;
 mod loader;
 mod measure;
@@ -79,6 +86,7 @@ mod policy;
 mod queue;
 mod reload;
 mod repository;
+mod rollout;
 pub mod runtime;
 mod scan;
 mod scheduler;
@@ -99,14 +107,21 @@ pub use examine::{
     examine_one, sample_settings,
 };
 pub use generate::{
-    ChatMessage, FinishReason, Finished, FolderError, GenerateRequest, GeneratedToken, Generation, Generator,
-    GeneratorConfig, GeneratorError, GeneratorInfo, LikelyToken, Logprobs, Prompt, Sampling, SamplingOptions,
+    AnswerBegun, ChatMessage, FinishReason, Finished, FolderError, GenerateRequest, GeneratedToken,
+    Generation, Generator, GeneratorConfig, GeneratorError, GeneratorInfo, GgufFacts, LikelyToken, Logprobs,
+    Prompt, ResponseFormat, Sampling, SamplingOptions, SchemaTrial, TemplateOptions, ToolCall, ToolChoice,
     Usage, is_language_model,
 };
 pub use in_process::{Failed, InProcessCall, Inferred};
 pub use isolation::{IsolationConfig, isolated};
+pub use load_check::LoadCheck;
 pub use loader::is_by_order;
 pub use node::{Node, NodeConfig, NodeError};
 pub use reload::ModelControl;
-pub use repository::RefusedEntry;
+pub use repository::{
+    ClusterModels, CopiedVersion, LocalVersion, RefusedEntry, VersionFiles, WithheldVersion, received_path,
+};
+pub use rollout::RolloutWord;
 pub use service::NodeService;
+pub use statistics::ModelUsage;
+pub use worker::yield_to_the_network;

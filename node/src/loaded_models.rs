@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::{
     engine::{Signature, clipped},
     model::Model,
-    repository::{MODELS_MAX, RefusedEntry, VersionId},
+    repository::{MODELS_MAX, RefusedEntry, VersionFiles, VersionId},
 };
 
 /// Longest reason in a list, in characters.
@@ -47,6 +47,9 @@ pub(crate) struct LoadedModels {
     refused: ArcSwap<Vec<RefusedEntry>>,
     gone: ArcSwapOption<String>,
     idle_versions: ArcSwap<IdleVersions>,
+    /// The version that serves where none is named, while a newer one proves itself.
+    preferred: ArcSwap<BTreeMap<ModelName, ModelVersion>>,
+    version_files: ArcSwap<BTreeMap<ModelName, Vec<Arc<VersionFiles>>>>,
     changed: watch::Sender<u64>,
     scanned: AtomicBool,
     closed: AtomicBool,
@@ -59,6 +62,8 @@ impl LoadedModels {
             refused: ArcSwap::default(),
             gone: ArcSwapOption::default(),
             idle_versions: ArcSwap::default(),
+            preferred: ArcSwap::default(),
+            version_files: ArcSwap::default(),
             changed: watch::Sender::new(0),
             scanned: AtomicBool::new(false),
             closed: AtomicBool::new(false),
@@ -73,9 +78,27 @@ impl LoadedModels {
             Some(version) => {
                 versions.get(&version).ok_or_else(|| self.unknown_version(name, version, versions))?
             }
-            None => latest(versions).ok_or_else(|| self.unknown(name, &table))?,
+            None => self.usual(name, versions).ok_or_else(|| self.unknown(name, &table))?,
         };
         entry.model.clone().ok_or_else(|| unavailable(&entry.info))
+    }
+
+    /// The version that serves where none is named.
+    fn usual<'a>(&self, name: &ModelName, versions: &'a BTreeMap<ModelVersion, Entry>) -> Option<&'a Entry> {
+        let preferred = self.preferred.load().get(name).and_then(|version| versions.get(version));
+        preferred.filter(|entry| entry.model.is_some()).or_else(|| latest(versions))
+    }
+
+    /// Says which version serves where none is named; `None` is the latest.
+    pub(crate) fn prefer(&self, name: &ModelName, version: Option<ModelVersion>) {
+        self.preferred.rcu(|all| {
+            let mut all = BTreeMap::clone(all);
+            match version {
+                Some(version) => drop(all.insert(name.clone(), version)),
+                None => drop(all.remove(name)),
+            }
+            all
+        });
     }
 
     pub(crate) fn serving(&self) -> Vec<Arc<Model>> {
@@ -91,7 +114,7 @@ impl LoadedModels {
             Some(version) => {
                 versions.get(&version).ok_or_else(|| self.unknown_version(name, version, versions))
             }
-            None => latest(versions).ok_or_else(|| self.unknown(name, &table)),
+            None => self.usual(name, versions).ok_or_else(|| self.unknown(name, &table)),
         }
         .map(|entry| ModelInfo::clone(&entry.info))
     }
@@ -239,6 +262,36 @@ impl LoadedModels {
     /// The versions that the repository holds and that do not serve, by model.
     pub(crate) fn set_idle_versions(&self, idle_versions: IdleVersions) {
         self.idle_versions.store(Arc::new(idle_versions));
+    }
+
+    /// The files of what serves, or would at a request.
+    pub(crate) fn version_files(&self) -> Vec<Arc<VersionFiles>> {
+        self.version_files.load().values().flatten().cloned().collect()
+    }
+
+    /// Sets those of one model.
+    pub(crate) fn set_version_files(&self, name: &ModelName, files: &[Arc<VersionFiles>]) {
+        let before = self.version_files.load();
+        if before.get(name).map_or(&[][..], Vec::as_slice) == files {
+            return;
+        }
+        self.version_files.rcu(|all| {
+            let mut all = BTreeMap::clone(all);
+            if files.is_empty() {
+                all.remove(name);
+            } else {
+                all.insert(name.clone(), files.to_vec());
+            }
+            all
+        });
+        self.tell();
+    }
+
+    /// Takes back those of one version.
+    pub(crate) fn withdraw_files(&self, id: &VersionId) {
+        let all = self.version_files.load();
+        let files = all.get(&id.name).into_iter().flatten().filter(|files| files.version != id.version);
+        self.set_version_files(&id.name, &files.cloned().collect::<Vec<_>>());
     }
 
     /// The version that would serve a call, if a call makes the node load it.

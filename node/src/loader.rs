@@ -5,31 +5,35 @@
 
 mod listing;
 mod memory;
+mod open;
 mod orders;
+mod rollout;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     num::NonZeroUsize,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
 };
 
-use crossbeam_channel::{Receiver, at, never, select};
+use arc_swap::ArcSwap;
+use crossbeam_channel::{Receiver, after, at, never, select};
 use lineside_mesh::Responder;
 use lineside_wire::{ModelName, ModelParams, ModelState, ModelVersion, NodeId};
 use tokio::time::Instant;
 use tracing::{debug, error, info, warn};
 
 use crate::{
-    engine::{OpenError, Options, guarded},
+    engine::guarded,
+    generate::gguf,
+    load_check::LoadCheck,
     loaded_models::LoadedModels,
-    model::{Model, OnSessionLost, ThreadGuard, WorkerContext},
+    model::{Model, ThreadGuard},
     opening::ModelOpener,
     pending_loads::PendingLoads,
     reload::{Changes, KnownVersion, LoadTrigger, ModelControl, Situation, Step},
-    repository::{self, Files, Scan, Stamps, VERSIONS_MAX, VersionId},
+    repository::{self, ClusterModels, Files, Scan, Stamps, VERSIONS_MAX, VersionId},
+    rollout::Rollouts,
     statistics::now_ms,
     watch::Watch,
 };
@@ -42,6 +46,9 @@ pub(crate) const ORDERS_MAX: usize = 16;
 
 /// Most steps for one model: every version is loaded or retired once, and what failed is not tried again.
 const STEPS_MAX: usize = 2 * VERSIONS_MAX + 2;
+
+/// How often rollouts are looked at that nothing happens to.
+const ROLLOUTS_EVERY: Duration = Duration::from_secs(1);
 
 /// Digits of a hash that are told in the log.
 const HASH_CHARS: usize = 12;
@@ -69,6 +76,13 @@ pub(crate) struct Parts {
     pub(crate) pending_loads: Option<Arc<PendingLoads>>,
     /// Memory that models may take that are loaded on demand.
     pub(crate) memory_max: Option<u64>,
+    /// What the cluster adds to the repository, and that it has changed.
+    pub(crate) cluster: Arc<ArcSwap<ClusterModels>>,
+    pub(crate) cluster_changes: Receiver<()>,
+    /// New versions that prove themselves, and that one of them was decided on.
+    pub(crate) rollouts: Arc<Rollouts>,
+    pub(crate) rollout_changes: Receiver<()>,
+    pub(crate) load_check: Option<LoadCheck>,
     /// Of the node, whose end waits for this thread and the workers.
     pub(crate) alive: ThreadGuard,
 }
@@ -80,11 +94,15 @@ pub(crate) struct Loader {
     known: BTreeMap<ModelName, BTreeMap<ModelVersion, KnownVersion<Stamps>>>,
     /// What lay in the repository at the last look.
     seen: Scan,
+    /// What the cluster added to it then.
+    cluster: Arc<ClusterModels>,
     /// Why the repository could not be read at the last look.
     unreadable: Option<String>,
     /// When what is loaded was loaded, in milliseconds since 1970.
     loaded_ms: BTreeMap<VersionId, u64>,
     loads: AtomicU64,
+    /// Versions that the load check has refused.
+    refused: BTreeSet<VersionId>,
     /// What was listed before it was looked at, and when that was done last.
     announced: BTreeSet<ModelName>,
     announced_at: Option<Instant>,
@@ -96,9 +114,11 @@ impl Loader {
             parts,
             known: BTreeMap::new(),
             seen: Scan::default(),
+            cluster: Arc::default(),
             unreadable: None,
             loaded_ms: BTreeMap::new(),
             loads: AtomicU64::new(0),
+            refused: BTreeSet::new(),
             announced: BTreeSet::new(),
             announced_at: None,
         }
@@ -113,9 +133,15 @@ impl Loader {
         }
         self.parts.loaded_models.set_scanned();
         let orders = self.parts.orders.clone();
+        let mut cluster_changes = self.parts.cluster_changes.clone();
+        let rollout_changes = self.parts.rollout_changes.clone();
+        let check_repeats =
+            self.parts.load_check.as_ref().map_or_else(never, |check| check.repeats().clone());
         loop {
             let notices = changes.notices().clone();
             let due = changes.due().map_or_else(never, |due| at(due.into_std()));
+            let is_any_running = self.parts.rollouts.is_any_running();
+            let rollouts_due = if is_any_running { after(ROLLOUTS_EVERY) } else { never() };
             // An order's responder tells its caller, should this panic.
             let done = select! {
                 recv(orders) -> order => match order {
@@ -126,6 +152,18 @@ impl Loader {
                     changes.noticed(notice.is_ok(), Instant::now());
                     guarded(|| self.announce(Instant::now()))
                 }
+                recv(cluster_changes) -> change => {
+                    // The node is ending: `orders` says so, too.
+                    if change.is_err() {
+                        cluster_changes = never();
+                    }
+                    guarded(|| self.take_cluster())
+                }
+                // The sender is in the check, which is here.
+                recv(check_repeats) -> _ => guarded(|| self.check_again()),
+                // The sender is in the rollouts, which are here.
+                recv(rollout_changes) -> _ => guarded(|| self.follow_rollouts()),
+                recv(rollouts_due) -> _ => guarded(|| self.follow_rollouts()),
                 recv(due) -> _ => guarded(|| self.look(&mut changes)),
             };
             if let Err(panic) = done {
@@ -139,6 +177,7 @@ impl Loader {
             Ok(scan) => scan,
             Err(reason) => return error!(reason, "no models"),
         };
+        self.recall_rollouts(&mut scan);
         let asked = self.ask_for_the_first(&scan);
         let names = scan.names();
         let mut places = VERSIONS_MAX;
@@ -163,7 +202,15 @@ impl Loader {
             }
         }
         self.list_idle_versions(&scan);
+        self.discard_unused();
         self.seen = scan;
+    }
+
+    /// Throws away what the cache has of models that are gone.
+    fn discard_unused(&self) {
+        if let Some(cache) = &self.parts.opener.cache {
+            gguf::discard_unused(cache);
+        }
     }
 
     /// With explicit control, what is loaded at the start is what is named, or everything.
@@ -194,6 +241,8 @@ impl Loader {
         let known_names = self.known.keys().cloned().collect();
         let mut scan = repository::read(repository, &known_names)
             .map_err(|error| format!("{} cannot be read: {error}", repository.display()))?;
+        self.cluster = self.parts.cluster.load_full();
+        scan.add_cluster(&self.cluster);
         for known in self.known.values_mut().flat_map(BTreeMap::values_mut) {
             known.crowded_out = false;
         }
@@ -217,7 +266,7 @@ impl Loader {
             Ok(scan) => scan,
             Err(reason) => return self.is_gone(reason, changes),
         };
-        if scan.models.is_empty() && self.seen.place.device != scan.place.device {
+        if scan.is_empty && self.seen.place.device != scan.place.device {
             return self.is_gone("another, empty file system is mounted there".to_owned(), changes);
         }
         let was_gone = self.unreadable.take().is_some();
@@ -226,6 +275,8 @@ impl Loader {
             self.parts.loaded_models.set_gone(None);
         }
         if self.seen.place != scan.place || was_gone {
+            // At the start it may not have been there.
+            self.recall_rollouts(&mut scan);
             self.seen = scan;
             return changes.replaced(Instant::now());
         }
@@ -238,7 +289,25 @@ impl Loader {
             }
             self.list_idle_versions(&scan);
             self.withdraw(&scan);
+            self.discard_unused();
         }
+        self.seen = scan;
+    }
+
+    /// Does what follows from what the cluster adds to the repository now. Files that a person is about to put there wait for
+    /// their own look.
+    fn take_cluster(&mut self) {
+        let before = Arc::clone(&self.cluster);
+        // The next look tells what is wrong with the repository.
+        let Ok(mut scan) = self.scan() else { return };
+        // Another directory is at the path, or nothing is mounted there any more: the next look says what follows.
+        if self.seen.place != scan.place {
+            return;
+        }
+        for name in &self.cluster.differing(&before) {
+            self.settle(&mut scan, name);
+        }
+        self.list_idle_versions(&scan);
         self.seen = scan;
     }
 
@@ -277,6 +346,7 @@ impl Loader {
             }
         }
         self.list(scan, name);
+        self.list_files(scan, name);
         failures
     }
 
@@ -344,27 +414,45 @@ impl Loader {
         known.asked = false;
         let serves = loaded_models.find(&id.name, Some(id.version)).is_ok();
         if !serves {
-            loaded_models.set_away(id, ModelState::Loading, None, self.parts.pending_loads.is_some());
+            let outlook = listing::outlook(scan, id);
+            let on_demand = self.parts.pending_loads.is_some();
+            loaded_models.set_away(id, ModelState::Loading, outlook.as_deref(), on_demand);
         }
         let begun = Instant::now();
-        let room = self.make_room(id, stamps.bytes());
-        let is_full = room.is_err();
-        let opened = room.and_then(|()| scan.files(id)).and_then(|files| guarded(|| self.open(id, &files))?);
+        // Before room is made: what may not be loaded needs none.
+        let checked = self.parts.load_check.as_ref().map(|check| check.of(scan, id)).transpose();
+        let is_refused = checked.is_err();
+        let room = checked.and_then(|checked| self.make_room(id, stamps.bytes()).map(|()| checked));
+        let is_full = room.is_err() && !is_refused;
+        let files = room.and_then(|checked| Ok(Files { checked, ..scan.files(id)? }));
+        let opened = files.and_then(|files| guarded(|| self.open(id, &files))?);
         let model = match opened {
             Ok(model) => model,
             Err(reason) => {
                 warn!(model = %id.name, version = %id.version, reason, "not loaded");
                 // Room may be there the next time; files that do not load have to change first.
                 let comes_again = is_full && !replaces && self.parts.pending_loads.is_some();
-                self.failed(id, (!comes_again).then_some(stamps), serves, &reason);
+                if is_refused {
+                    // Sessions are opened anew from the same path: what was loaded of the files before ends, too.
+                    self.known_of(&id.name, id.version).loaded = None;
+                    self.loaded_ms.remove(id);
+                    self.refused.insert(id.clone());
+                }
+                self.failed(id, (!comes_again).then_some(stamps), serves && !is_refused, &reason);
                 return Err(reason);
             }
         };
+        let retire = &self.begin_rollout(scan, id, &model, &stamps, retire);
         tell_loaded(&model, begun, retire);
         let slots = u32::try_from(model.sessions).unwrap_or(u32::MAX);
         loaded_models.serve(Arc::new(model), slots, retire);
         let known = self.known_of(&id.name, id.version);
-        (known.loaded, known.failed, known.unloaded) = (Some(stamps), None, None);
+        *known = KnownVersion {
+            loaded: Some(stamps),
+            pinned: known.pinned,
+            kept: known.kept,
+            ..KnownVersion::default()
+        };
         self.loaded_ms.insert(id.clone(), now_ms());
         self.retired(&id.name, retire);
         self.keep_within(id);
@@ -407,51 +495,6 @@ impl Loader {
         self.known_of(&id.name, id.version).loaded = None;
         self.loaded_ms.remove(id);
         self.parts.loaded_models.set_away(id, ModelState::Unavailable, Some(ON_DEMAND), true)
-    }
-
-    fn open(&self, id: &VersionId, files: &Files) -> Result<Model, String> {
-        let Parts { node, opener, watch, queue_max, alive, .. } = &self.parts;
-        let ready = opener.open(files)?;
-        let open = {
-            let engine = Arc::clone(&opener.engine);
-            let path = files.model.clone();
-            let options = Options { sessions: 1, ..ready.options.clone() };
-            move || {
-                let opened = engine.open(&path, &options)?;
-                opened
-                    .sessions
-                    .into_iter()
-                    .next()
-                    .ok_or_else(|| OpenError::Refused("no session came".to_owned()))
-            }
-        };
-        // One that takes a serving version's place goes on counting.
-        let served = self.parts.loaded_models.find(&id.name, Some(id.version));
-        let counters = served.map(|model| Arc::clone(&model.counters)).unwrap_or_default();
-        let serial = self.loads.fetch_add(1, Ordering::Relaxed);
-        let context = WorkerContext {
-            node: *node,
-            serial,
-            counters,
-            queue_max: queue_max.get(),
-            watch: Arc::clone(watch),
-            alive: alive.clone(),
-            reopen: Arc::new(open),
-            lost: self.when_lost(id, serial),
-        };
-        Model::start(id.clone(), ready, &context)
-            .map_err(|error| format!("the system gives no more threads: {error}"))
-    }
-
-    fn when_lost(&self, id: &VersionId, serial: u64) -> Arc<OnSessionLost> {
-        // Weak: a worker must not keep its own version alive.
-        let loaded_models = Arc::downgrade(&self.parts.loaded_models);
-        let id = id.clone();
-        Arc::new(move |reason| {
-            if let Some(loaded_models) = loaded_models.upgrade() {
-                loaded_models.lose(&id, serial, reason);
-            }
-        })
     }
 }
 

@@ -12,14 +12,16 @@ use std::{
     time::Duration,
 };
 
+use arc_swap::ArcSwap;
 use crossbeam_channel::bounded;
-use lineside_wire::{LoadReport, ModelInfo, NodeId};
+use lineside_wire::{LoadReport, ModelInfo, ModelName, ModelVersion, NodeId};
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
     engine::{Engine, LibraryError, OnnxRuntime},
-    generate::TextsRunning,
+    generate::{SchemaTrial, TextsRunning},
     isolation::{Isolation, IsolationConfig},
+    load_check::LoadCheck,
     loaded_models::LoadedModels,
     loader::{Loader, ORDERS_MAX, Parts},
     model::ThreadsEnded,
@@ -27,10 +29,13 @@ use crate::{
     pending_loads::PendingLoads,
     queue::Queue,
     reload::ModelControl,
-    repository::RefusedEntry,
+    repository::{ClusterModels, RefusedEntry, VersionFiles},
+    rollout::{RolloutWord, Rollouts},
     service::{NodeService, NodeState, NodeThreads},
+    statistics::ModelUsage,
     trial::TrialConfig,
     watch::Watch,
+    worker::yield_to_the_network,
 };
 
 /// How a node runs models.
@@ -58,10 +63,18 @@ pub struct NodeConfig {
     pub memory_max: Option<u64>,
     /// How models are tried before they are loaded; `None` loads them untried.
     pub trial: Option<TrialConfig>,
+    /// Who prepares the schemas of answers first that may take much memory; `None` has them prepared here at once.
+    pub schema_trial: Option<SchemaTrial>,
     /// How models are isolated that may have ended the process; `None` runs all of them in it, whatever they do.
     pub isolation: Option<IsolationConfig>,
     /// Where findings, optimised models and compiled engines are kept; `None` keeps none.
     pub cache: Option<PathBuf>,
+    /// What the cluster adds to the repository at the start.
+    pub cluster: ClusterModels,
+    /// The file that tells the next start which versions went back; `None` keeps none.
+    pub rollouts: Option<PathBuf>,
+    /// Who is asked whether a version may be loaded; `None` loads all.
+    pub load_check: Option<LoadCheck>,
 }
 
 /// Why a node does not start.
@@ -117,11 +130,16 @@ impl Node {
         engine: Arc<dyn Engine>,
     ) -> Result<Self, NodeError> {
         let NodeConfig { models, sessions, queue_max, adaptive, library, .. } = config;
-        let NodeConfig { control, on_demand, memory_max, trial, isolation, cache, .. } = config;
+        let NodeConfig { control, on_demand, memory_max, trial, schema_trial, isolation, cache, .. } = config;
+        let NodeConfig { cluster, rollouts, load_check, .. } = config;
         if let Err(error) = fs::read_dir(&models) {
             return Err(NodeError::Repository { path: models, error });
         }
         let (orders, to_do) = bounded(ORDERS_MAX);
+        let (cluster_changed, cluster_changes) = bounded(1);
+        let cluster = Arc::new(ArcSwap::from_pointee(cluster));
+        let (rollout_changed, rollout_changes) = bounded(1);
+        let rollouts = Rollouts::open(rollouts, rollout_changed);
         let (alive, ended) = ThreadsEnded::pair();
         let loaded_models = Arc::new(LoadedModels::new());
         let isolation = isolation.map(|config| {
@@ -143,7 +161,7 @@ impl Node {
         let pending_loads = pending_loads.map_err(NodeError::Thread)?;
         let loader = Loader::new(Parts {
             node: id,
-            opener: ModelOpener { engine, repository: models, library, sessions, trial, cache },
+            opener: ModelOpener { engine, repository: models, library, sessions, trial, schema_trial, cache },
             loaded_models: Arc::clone(&loaded_models),
             watch: Arc::clone(&watch),
             queue_max,
@@ -151,12 +169,20 @@ impl Node {
             control,
             pending_loads: pending_loads.clone(),
             memory_max,
+            cluster: Arc::clone(&cluster),
+            cluster_changes,
+            rollouts: Arc::clone(&rollouts),
+            rollout_changes,
+            load_check,
             alive,
         });
         thread::Builder::new()
             .name("lineside-loader".to_owned())
             .stack_size(crate::engine::STACK_BYTES)
-            .spawn(move || loader.run())
+            .spawn(move || {
+                yield_to_the_network();
+                loader.run();
+            })
             .map_err(NodeError::Thread)?;
         let queue = Arc::new(Queue::new(sessions.get(), queue_max.get(), adaptive));
         let texts = TextsRunning::default();
@@ -173,7 +199,11 @@ impl Node {
             watch,
             pending_loads,
             isolation,
+            cluster,
+            cluster_changed,
+            rollouts,
         });
+        node_state.rollouts.serves(Arc::downgrade(&node_state));
         if let Some(pending_loads) = &node_state.pending_loads {
             pending_loads.serves(Arc::downgrade(&node_state));
         }
@@ -197,6 +227,42 @@ impl Node {
         if let Some(isolation) = &self.service.node_state.isolation {
             isolation.hear(words);
         }
+    }
+
+    /// What the versions that serve took until now.
+    #[must_use]
+    pub fn usage(&self) -> Vec<ModelUsage> {
+        let serving = self.service.node_state.loaded_models.serving();
+        serving.iter().map(|model| model.counters.usage(&model.id)).collect()
+    }
+
+    /// The versions that prove themselves here now. [`Self::changed`] tells when there may be others.
+    #[must_use]
+    pub fn rollouts(&self) -> Vec<(ModelName, ModelVersion)> {
+        self.service.node_state.rollouts.all_running()
+    }
+
+    /// Takes what the other nodes of the cluster say now of new versions, and the names of those that have yet to load one of
+    /// [`Self::rollouts`], by its model.
+    pub fn rollouts_elsewhere(&self, words: &[RolloutWord], lacking: &[(ModelName, Vec<String>)]) {
+        self.service.node_state.rollouts.hear(words, lacking);
+    }
+
+    /// Takes what the cluster adds to the repository from now on. The loader acts on it as on files that were put there.
+    pub fn set_cluster_models(&self, cluster: ClusterModels) {
+        let node_state = &self.service.node_state;
+        if **node_state.cluster.load() == cluster {
+            return;
+        }
+        node_state.cluster.store(Arc::new(cluster));
+        // Full: the loader is about to look.
+        let _full = node_state.cluster_changed.try_send(());
+    }
+
+    /// The versions that serve, or would at a request, with their files. [`Self::changed`] tells of changes.
+    #[must_use]
+    pub fn version_files(&self) -> Vec<Arc<VersionFiles>> {
+        self.service.node_state.loaded_models.version_files()
     }
 
     /// What is to be said of the repository and belongs to no name among [`Self::models`].

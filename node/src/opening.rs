@@ -21,8 +21,14 @@ use tracing::debug;
 use crate::{
     batcher::Rules,
     cache::ResponseCache,
-    engine::{Engine, Options, Session, Signature, guarded},
-    generate::{Generator, folder_of},
+    engine::{Engine, Options, Session, Signature, forget_kept, guarded},
+    foreign::is_gguf,
+    generate::{
+        Generator, SchemaTrial, folder_of,
+        gguf::{self, ConvertedModel},
+    },
+    golden,
+    load_check::{BegunOpening, CHANGED, CheckedFiles},
     measure::{self, Decision},
     policy,
     repository::Files,
@@ -33,6 +39,9 @@ use crate::{
     trial::{self, TrialConfig, TrialResult},
 };
 
+/// How often a version is opened whose files are changed each time between their check and their use.
+const OPENED_MAX: u32 = 3;
+
 /// What opening needs of the node.
 pub(crate) struct ModelOpener {
     pub(crate) engine: Arc<dyn Engine>,
@@ -42,6 +51,7 @@ pub(crate) struct ModelOpener {
     /// Sessions of a model whose settings name no number.
     pub(crate) sessions: NonZeroUsize,
     pub(crate) trial: Option<TrialConfig>,
+    pub(crate) schema_trial: Option<SchemaTrial>,
     /// Where findings, optimised models and compiled engines are kept.
     pub(crate) cache: Option<PathBuf>,
 }
@@ -65,19 +75,49 @@ pub(crate) struct ReadyVersion {
 }
 
 impl ModelOpener {
-    /// Opens a version.
+    /// Opens a version. Where its files have to be checked, and were changed between that and their use, it does so again.
     ///
     /// # Errors
     /// For the person who put it there.
     pub(crate) fn open(&self, files: &Files) -> Result<ReadyVersion, String> {
-        let (source, mut settings) = Source::read(&self.repository, &files.settings)?;
-        settings.check(None).map_err(|wrong| source.tell(&wrong))?;
-        let scanned = self.engine.scan(&files.model, &settings.limits).map_err(|error| error.to_string())?;
-        let tried = self.tried(files, &scanned)?;
-        if let Some(folder) = folder_of(&files.model) {
-            return self.open_text(&folder, settings, &source, &scanned, &tried.unwrap_or_default());
+        for _ in 0..OPENED_MAX {
+            let begun = files.checked.as_ref().map(CheckedFiles::begin);
+            let (source, settings) = Source::read(&files.repository, &files.settings)?;
+            settings.check(None).map_err(|wrong| source.tell(&wrong))?;
+            let scanned =
+                self.engine.scan(&files.model, &settings.limits).map_err(|error| error.to_string())?;
+            let opened = self.open_scanned(files, settings, &source, &scanned);
+            // Also `false` where a process of its own has found a change, and had them checked again.
+            let is_as_checked = begun.as_ref().map_or(Ok(true), BegunOpening::is_as_checked);
+            if is_as_checked == Ok(true) {
+                return opened;
+            }
+            // It may have been made of other files than those with this hash.
+            if let Some(cache) = &self.cache {
+                forget_kept(cache, &scanned.sha256);
+                gguf::forget(cache, &scanned.sha256);
+            }
+            is_as_checked?;
         }
-        let options = self.options(&settings, &scanned);
+        Err(CHANGED.to_owned())
+    }
+
+    fn open_scanned(
+        &self,
+        files: &Files,
+        mut settings: Settings,
+        source: &Source,
+        scanned: &ScannedModel,
+    ) -> Result<ReadyVersion, String> {
+        let converted = self.converted(files, scanned)?;
+        let graph =
+            converted.as_ref().map(|converted| Files { model: converted.graph.clone(), ..files.clone() });
+        let files = graph.as_ref().unwrap_or(files);
+        let tried = self.tried(files, scanned)?;
+        if let Some(folder) = folder_of(&files.model) {
+            return self.open_text(&folder, settings, source, scanned, &tried.unwrap_or_default());
+        }
+        let options = self.options(files, &settings, scanned);
         let mut opened =
             guarded(|| self.engine.open(&files.model, &options))?.map_err(|error| error.to_string())?;
         let mut sessions = std::mem::take(&mut opened.sessions);
@@ -85,7 +125,7 @@ impl ModelOpener {
         let signature = sessions.first().map(|session| session.signature().clone()).unwrap_or_default();
         settings.check(Some(&signature)).map_err(|wrong| source.tell(&wrong))?;
         let is_told_by_file = settings.complete(&scanned.metadata, &signature);
-        let folder = Folder::new(&self.repository, &files.model, &files.settings)
+        let folder = Folder::new(&files.repository, &files.model, &files.settings)
             .map_err(|error| format!("the repository cannot be read: {error}"))?;
         let sequences = Sequences::new(&settings, &signature, &scanned.sha256);
         let sequences = sequences.map_err(|wrong| source.tell(&wrong))?;
@@ -105,6 +145,9 @@ impl ModelOpener {
                 guarded(|| tasks.try_out(session.as_mut()))?.map_err(|wrong| source.tell(&wrong))?;
             opened.warnings.extend(noticed);
         }
+        if let Some(session) = sessions.first_mut() {
+            guarded(|| golden::check(&files.repository, &files.model, &signature, session.as_mut()))??;
+        }
         let tried = match tried {
             Some(tried) => tried,
             None => self.measured(&mut sessions, &settings),
@@ -114,7 +157,7 @@ impl ModelOpener {
         let warnings = source.warnings().iter().cloned().chain(opened.warnings).collect();
         let memory_bytes = memory(&tried, scanned.bytes, count);
         let tried = TrialResult { memory_bytes, ..tried };
-        let info = info(&settings, &scanned, &tried, &decision, &rules, &opened.provider, warnings);
+        let info = info(&settings, scanned, &tried, &decision, &rules, &opened.provider, warnings);
         let cache = ResponseCache::new(&settings.cache);
         let run_time = tried.measured.timings.first().map(|(_, ns)| Duration::from_nanos(*ns));
         Ok(ReadyVersion {
@@ -132,13 +175,22 @@ impl ModelOpener {
         })
     }
 
+    /// The ONNX graph of a GGUF file.
+    fn converted(&self, files: &Files, scanned: &ScannedModel) -> Result<Option<ConvertedModel>, String> {
+        if !is_gguf(&files.model) {
+            return Ok(None);
+        }
+        let converted = gguf::convert(&files.model, &scanned.sha256, self.cache.as_deref());
+        converted.map(Some).map_err(|error| error.to_string())
+    }
+
     fn tried(&self, files: &Files, scanned: &ScannedModel) -> Result<Option<TrialResult>, String> {
         let Some(config) = &self.trial else { return Ok(None) };
         let library_name = self.engine.library();
         let subject = trial::Subject {
             library: &self.library,
             library_name: &library_name,
-            repository: &self.repository,
+            repository: &files.repository,
             files,
             scanned,
             kept: self.cache.as_deref(),
@@ -146,7 +198,7 @@ impl ModelOpener {
         trial::try_out(config, &subject).map(Some)
     }
 
-    fn options(&self, settings: &Settings, scanned: &ScannedModel) -> Options {
+    fn options(&self, files: &Files, settings: &Settings, scanned: &ScannedModel) -> Options {
         let count = settings.instances.count.and_then(|count| usize::try_from(count).ok());
         Options {
             sessions: count.unwrap_or(self.sessions.get()).max(1),
@@ -156,6 +208,7 @@ impl ModelOpener {
             execution: settings.execution.clone(),
             cache: self.cache.as_deref().filter(|_| settings.execution.cache).map(Path::to_owned),
             sha256: scanned.sha256.clone(),
+            checked: files.checked.clone(),
         }
     }
 
@@ -258,5 +311,6 @@ fn info(
         declared: declared(settings, &scanned.metadata),
         isolation: None,
         text: None,
+        rollout: None,
     }
 }

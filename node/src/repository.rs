@@ -3,7 +3,10 @@
 //! ```text
 //! <models>/<name>/<version>/model.onnx      several versions of a model
 //! <models>/<name>/model.toml                their settings, if there are any, or Triton's config.pbtxt
+//! <models>/<name>/<version>/model.toml      those of one version, in the place of the others
 //! <models>/<name>.onnx                      version 1 of a model
+//! <models>/<name>.gguf                      version 1 of a language model in a file of llama.cpp; also below its name or a
+//!                                           version, under any name, where it is the only model
 //! <models>/<name>/genai_config.json         version 1 of a language model, in the folder that it came in: as ONNX Runtime
 //!                                           GenAI has it, or with config.json as on Hugging Face; also below a version
 //! <models>/<name>.toml                      their settings, where the directory has none
@@ -15,7 +18,9 @@
 //! [`Scan::look_at`] and [`Scan::files`] look at the files of those that matter. Nothing that a person put there is passed
 //! over in silence, but for hidden files and files of other kinds at the top (a README).
 
+mod copies;
 mod listing;
+mod local;
 mod stamps;
 
 use std::{
@@ -27,14 +32,17 @@ use std::{
 
 use lineside_wire::{ModelName, ModelVersion};
 
+pub use copies::{ClusterModels, CopiedVersion, VersionFiles, WithheldVersion};
 pub(crate) use listing::{names, read};
+pub use local::{LocalVersion, received_path};
 pub(crate) use stamps::Stamps;
 
 use listing::lies_there;
 
 use crate::{
-    foreign::{Foreign, is_model},
-    generate::graph_in,
+    foreign::{Foreign, is_gguf, is_model},
+    generate::{gguf, graph_in},
+    load_check::CheckedFiles,
     policy,
     settings::{Settings, Source, Versions, settings_files, settings_place},
     task::{LENGTH_FILE, POOLING_FILE, TOKENIZER_FILE},
@@ -42,6 +50,12 @@ use crate::{
 
 /// The file of a version.
 const MODEL_FILE: &str = "model.onnx";
+
+/// The same of a language model of llama.cpp, where its file had another name.
+const GGUF_FILE: &str = "model.gguf";
+
+/// Files in a model's directory that belong to all of its versions.
+const SETTINGS_FILES: [&str; 2] = ["model.toml", "config.pbtxt"];
 
 /// Largest model file, in bytes: protobuf, which ONNX is written in, ends at 2 GiB.
 pub(crate) const MODEL_BYTES_MAX: u64 = (2 << 30) - 1;
@@ -77,7 +91,7 @@ impl RefusedEntry {
         let first = first.to_string_lossy();
         let stem = match Foreign::by_name(&first) {
             Some((stem, _)) => stem,
-            None if is_model(&first) => &first[..first.len() - ".onnx".len()],
+            None if is_model(&first) => first.rsplit_once('.').map_or(&*first, |(stem, _)| stem),
             None => &first,
         };
         Self::name_for(stem).or_else(|| "unnamed".parse().ok())
@@ -105,10 +119,14 @@ impl RefusedEntry {
 /// A version that can be loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Files {
+    /// The repository that it lies in: the node's, or that of a copy.
+    pub(crate) repository: PathBuf,
     /// Where the model really lies.
     pub(crate) model: PathBuf,
     /// Where its settings would lie, within the repository.
     pub(crate) settings: PathBuf,
+    /// Where somebody is asked whether it may be loaded.
+    pub(crate) checked: Option<CheckedFiles>,
 }
 
 /// The repository as one look found it.
@@ -122,6 +140,10 @@ pub(crate) struct Scan {
     pub(crate) refused: Vec<RefusedEntry>,
     /// The file system and the directory that were read.
     pub(crate) place: Place,
+    /// Versions that were copied here, each in a repository of its own.
+    copies: BTreeMap<VersionId, Scan>,
+    /// Whether a person has put no model there.
+    pub(crate) is_empty: bool,
 }
 
 /// What lies there of one model.
@@ -131,6 +153,8 @@ pub(crate) struct ModelListing {
     pub(crate) versions: BTreeMap<ModelVersion, Result<PathBuf, String>>,
     /// Which versions serve; `None` where the settings cannot be read.
     pub(crate) policy: Option<Versions>,
+    /// How many machines of a cluster have it, and their labels.
+    placement: (u16, String),
     /// Where its settings lie, or would lie, within the repository: for all versions.
     settings: PathBuf,
     /// The files that its settings name.
@@ -182,9 +206,14 @@ impl Scan {
     pub(crate) fn look_at(&mut self, name: &ModelName, versions: impl IntoIterator<Item = ModelVersion>) {
         let Some(found) = self.models.get_mut(name) else { return };
         for version in versions {
-            if let Some(Ok(place)) = found.versions.get(&version)
-                && !found.stamps.contains_key(&version)
-            {
+            if found.stamps.contains_key(&version) {
+                continue;
+            }
+            let id = VersionId { name: name.clone(), version };
+            if let Some(copy) = self.copies.get_mut(&id) {
+                copy.look_at(name, [version]);
+                found.stamps.insert(version, copy.stamps(&id).cloned().unwrap_or_default());
+            } else if let Some(Ok(place)) = found.versions.get(&version) {
                 let place = place.clone();
                 let stamps = found.beside(&self.root, name, &place).with_directory(&self.root, &place);
                 found.stamps.insert(version, stamps);
@@ -202,11 +231,26 @@ impl Scan {
     /// # Errors
     /// Why it cannot be loaded.
     pub(crate) fn files(&self, id: &VersionId) -> Result<Files, String> {
+        if let Some(copy) = self.copies.get(id) {
+            return copy.files(id);
+        }
         let found = self.models.get(&id.name);
         let found = found.and_then(|found| Some((found, found.versions.get(&id.version)?)));
         let (found, place) = found.ok_or_else(|| "it is gone".to_owned())?;
         let place = place.as_ref().map_err(String::clone)?;
-        Ok(Files { model: model_file(&self.root, place)?, settings: found.settings.clone() })
+        Ok(Files {
+            repository: self.root.clone(),
+            model: model_file(&self.root, place)?,
+            settings: self.own_settings(place).unwrap_or_else(|| found.settings.clone()),
+            checked: None,
+        })
+    }
+
+    /// The settings of the version that lies there alone, which go before those of the model: whoever goes back to it has them
+    /// back, too.
+    fn own_settings(&self, place: &Path) -> Option<PathBuf> {
+        let own = place.join(SETTINGS_FILES[0]);
+        fs::symlink_metadata(self.root.join(&own)).is_ok().then_some(own)
     }
 
     /// Whether nothing has changed since an earlier look. Files count that both have looked at.
@@ -233,6 +277,7 @@ impl Scan {
         // The load says what is wrong with settings that cannot be read.
         let Ok((_, settings)) = Source::read(&self.root, &found.settings) else { return };
         found.named = files_of(&settings);
+        found.placement = (settings.copies, settings.place.clone());
         for version in policy::named(&settings.versions) {
             let place = Path::new(name.as_str()).join(version.to_string());
             // One may be there that was not listed, among very many.
@@ -283,10 +328,12 @@ fn files_of(settings: &Settings) -> Vec<String> {
 
 /// Where the model of a version really lies.
 fn model_file(root: &Path, place: &Path) -> Result<PathBuf, String> {
-    let file = match (graph_in(&root.join(place)), layout(place)) {
-        (Some(graph), _) => place.join(graph),
-        (None, Layout::Directory) => place.join(name_in(&root.join(place))),
-        (None, Layout::File) => place.to_owned(),
+    let directory = root.join(place);
+    let file = match (graph_in(&directory), gguf::file_in(&directory), layout(place)) {
+        (Some(graph), _, _) => place.join(graph),
+        (None, Some(file), _) => place.join(file),
+        (None, None, Layout::Directory) => place.join(name_in(&directory)),
+        (None, None, Layout::File) => place.to_owned(),
     };
     let unreadable = |error: io::Error| format!("{} cannot be read: {error}", place.display());
     let real = match fs::canonicalize(root.join(&file)) {
@@ -308,7 +355,7 @@ fn model_file(root: &Path, place: &Path) -> Result<PathBuf, String> {
     match metadata.len() {
         _ if !metadata.is_file() => Err(format!("{} cannot be read: it is no file", place.display())),
         0 => Err("the file is empty: copy the model again".to_owned()),
-        bytes if bytes > MODEL_BYTES_MAX => Err(format!(
+        bytes if bytes > MODEL_BYTES_MAX && !is_gguf(&file) => Err(format!(
             "the file has {bytes} bytes: at most {MODEL_BYTES_MAX} are read; keep the weights of large models in files \
              beside it"
         )),

@@ -28,7 +28,8 @@ use self::{
 };
 use crate::{
     digest::Sha256,
-    foreign::{Foreign, HEAD_BYTES},
+    foreign::{Foreign, HEAD_BYTES, is_gguf},
+    generate::{GgufFacts, gguf},
     repository::MODEL_BYTES_MAX,
     settings::ModelLimits,
 };
@@ -57,6 +58,9 @@ pub(crate) struct ScannedModel {
     /// What its exporter wrote into it beside the graph.
     #[serde(default)]
     pub(crate) metadata: BTreeMap<String, String>,
+    /// Of a language model in a GGUF file.
+    #[serde(default)]
+    pub(crate) gguf: Option<GgufFacts>,
 }
 
 /// Why a model is refused before it is opened; the text is for the person who put it there.
@@ -79,6 +83,9 @@ pub(crate) enum ScanError {
 /// See [`ScanError`]. No other file was opened when a rule about files is broken.
 pub(crate) fn scan(model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanError> {
     let unreadable = |error| ScanError::Unreadable { path: model.to_owned(), error };
+    if is_gguf(model) {
+        return scan_gguf(model);
+    }
     let (mut file, bytes) = open(model).map_err(unreadable)?;
     if bytes > MODEL_BYTES_MAX {
         return Err(ScanError::Rule(format!(
@@ -108,7 +115,21 @@ pub(crate) fn scan(model: &Path, limits: &ModelLimits) -> Result<ScannedModel, S
         producer: found.producer,
         weight_bytes: found.weight_bytes,
         metadata: found.metadata,
+        gguf: None,
     })
+}
+
+/// Reads a language model of llama.cpp. Its beginning first: what cannot be served is not read to its end.
+pub(crate) fn scan_gguf(model: &Path) -> Result<ScannedModel, ScanError> {
+    let unreadable = |error| ScanError::Unreadable { path: model.to_owned(), error };
+    let facts = gguf::check(model).map_err(|error| match Foreign::by_bytes(&head(model)) {
+        // A page, or a pointer, that was downloaded in its place.
+        Some(kind) if kind != Foreign::Gguf => ScanError::Rule(format!("it is {kind}")),
+        _ => ScanError::Rule(error.to_string()),
+    })?;
+    let (file, bytes) = open(model).map_err(unreadable)?;
+    let sha256 = Sha256::of_file(file).map_err(unreadable)?;
+    Ok(ScannedModel { sha256, bytes, gguf: Some(facts), ..ScannedModel::default() })
 }
 
 /// Reads a model of so many bytes, and judges everything about it but other files. Also gives its hash.
@@ -136,17 +157,23 @@ fn open(path: &Path) -> io::Result<(File, u64)> {
     if metadata.is_file() { Ok((file, metadata.len())) } else { Err(io::Error::other("it is no file")) }
 }
 
-/// What a file is that cannot be read as a model, in words for who put it there.
-fn what_it_is(model: &Path, form: &str) -> String {
+/// The first bytes of a file; none where it cannot be read.
+pub(crate) fn head(model: &Path) -> Vec<u8> {
     let mut head = Vec::new();
     let read = open(model).and_then(|(file, _)| file.take(HEAD_BYTES as u64).read_to_end(&mut head));
-    if let Some(kind) = Foreign::by_bytes(&head).filter(|_| read.is_ok()) {
+    if read.is_ok() { head } else { Vec::new() }
+}
+
+/// What a file is that cannot be read as a model, in words for who put it there.
+fn what_it_is(model: &Path, form: &str) -> String {
+    let head = head(model);
+    if let Some(kind) = Foreign::by_bytes(&head) {
         return format!("it is {kind}");
     }
     match head[..] {
         // A model begins with the version of its form, which is a small number.
         [8, 1..=64, ..] => format!(
-            "it begins as one and is damaged or ends early: is it still being copied? It is loaded once it is whole;              else copy it again ({form})"
+            "it begins as one and is damaged or ends early: is it still being copied? It is loaded once it is whole; else copy it again ({form})"
         ),
         _ => format!("{form}; export the network to ONNX, or copy the file again if it is one"),
     }

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use arc_swap::ArcSwap;
 use crossbeam_channel::{Sender, TrySendError};
 use lineside_mesh::{Incoming, Responder, Served, Service};
 use lineside_wire::{
@@ -31,7 +32,8 @@ use crate::{
     model::{Model, ThreadsEnded},
     pending_loads::PendingLoads,
     queue::{Caller, Place, PlaceRequest, Queue, Refusal},
-    repository::VersionId,
+    repository::{ClusterModels, VersionId},
+    rollout::Rollouts,
     sequence::Step,
     statistics::{self, now_ms},
     task::Request,
@@ -74,6 +76,11 @@ pub(crate) struct NodeState {
     pub(crate) pending_loads: Option<Arc<PendingLoads>>,
     /// What knows which models run in a process of their own.
     pub(crate) isolation: Option<Arc<Isolation>>,
+    /// What the cluster adds to the repository, and where the loader is told that it has changed.
+    pub(crate) cluster: Arc<ArcSwap<ClusterModels>>,
+    pub(crate) cluster_changed: Sender<()>,
+    /// New versions that prove themselves.
+    pub(crate) rollouts: Arc<Rollouts>,
 }
 
 impl Drop for NodeState {
@@ -175,6 +182,14 @@ impl Service for NodeService {
             }
             method::MODELS_LOAD => node_state.order(&call.params, call.reply, Order::Load),
             method::MODELS_UNLOAD => node_state.order(&call.params, call.reply, Order::Unload),
+            method::MODELS_ROLLOUT => {
+                let done =
+                    decode_part(&call.params).and_then(|params| node_state.rollouts.carry_out(&params));
+                match done {
+                    Ok(result) => call.reply.answer(&result, None, PayloadBuilder::new()),
+                    Err(fault) => call.reply.fail(&fault, None),
+                }
+            }
             method::HEALTH => call.reply.answer(&node_state.health(), None, PayloadBuilder::new()),
             other => {
                 let other: String = other.chars().take(64).collect();
@@ -202,6 +217,7 @@ impl NodeState {
     }
 
     fn described(&self, mut info: ModelInfo) -> ModelInfo {
+        self.rollouts.describe(&mut info);
         self.isolation.iter().for_each(|isolation| isolation.describe(&mut info));
         info
     }
@@ -212,7 +228,7 @@ impl NodeState {
             Err(fault) => return self.refuse(call.reply, &fault),
         };
         match self.find(&params) {
-            Ok(model) => self.infer_with(&model, params, call.into()),
+            Ok(model) => self.infer_by_rollout(&model, params, call.into()),
             Err(fault) => self.absent(call, &params, &fault),
         }
     }
@@ -232,7 +248,8 @@ impl NodeState {
         }
     }
 
-    fn find(&self, params: &InferParams) -> Result<Arc<Model>, Fault> {
+    /// The model for a call with tensors.
+    pub(crate) fn find(&self, params: &InferParams) -> Result<Arc<Model>, Fault> {
         let model = self.loaded_models.find(&params.model, params.version)?;
         if model.generator.is_some() {
             let text = format!(
@@ -343,8 +360,8 @@ impl NodeState {
         reply.into().fail(fault, Some(&self.report()));
     }
 
-    /// The report of a call for which nothing was run.
-    fn report(&self) -> RunReport {
+    /// The report of a call for which nothing was run, or that failed.
+    pub(crate) fn report(&self) -> RunReport {
         RunReport { node: self.node, load: self.load(), queue_us: 0, run_us: 0, attempts: 1, batch: 1 }
     }
 

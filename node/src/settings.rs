@@ -16,6 +16,7 @@ mod effective;
 mod exported;
 mod file;
 mod pbtxt;
+mod rollout;
 mod serving;
 
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use declared::DeclaredTensors;
 pub(crate) use effective::{effective, sample};
 pub(crate) use file::{Folder, Source, nearest, settings_files, settings_place};
+pub(crate) use rollout::{RolloutShare, RolloutStep, RolloutSteps};
 pub(crate) use serving::{
     Batching, BatchingMode, Cache, Execution, Generate, Instances, ModelLimits, Optimization, QueueSettings,
     Sequence, Span, State, Versions, VersionsWord, Warmup,
@@ -34,6 +36,12 @@ pub(crate) use serving::{
 pub(crate) struct Settings {
     /// Which versions serve.
     pub(crate) versions: Versions,
+    /// How many machines of a cluster have the model; 0 is all of them.
+    pub(crate) copies: u16,
+    /// Labels that these machines must have.
+    pub(crate) place: String,
+    /// How a new version takes over from the one before.
+    pub(crate) rollout: RolloutSteps,
     /// What runs at once.
     pub(crate) instances: Instances,
     /// Whether and how requests are joined.

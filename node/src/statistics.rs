@@ -12,7 +12,9 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use lineside_wire::{ANSWER_LIST_BYTES_MAX, BatchStatistics, Fault, FaultCode, ModelStatistics, Spent};
+use lineside_wire::{
+    ANSWER_LIST_BYTES_MAX, BatchStatistics, Fault, FaultCode, ModelName, ModelStatistics, ModelVersion, Spent,
+};
 
 use crate::repository::VersionId;
 
@@ -33,6 +35,23 @@ pub(crate) struct Run {
     pub(crate) input: Duration,
     pub(crate) infer: Duration,
     pub(crate) output: Duration,
+}
+
+/// What a version took since it was loaded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ModelUsage {
+    /// The model.
+    pub name: ModelName,
+    /// Its version.
+    pub version: ModelVersion,
+    /// Time in which its runs held a session.
+    pub busy: Duration,
+    /// Calls that were answered.
+    pub calls: u64,
+    /// How long these waited for a session, together.
+    pub waited: Duration,
+    /// Calls for which there was no room, or that waited too long.
+    pub refused: u64,
 }
 
 #[derive(Debug, Default)]
@@ -187,6 +206,21 @@ impl Counters {
                 size.infer.add(run.infer);
                 size.output.add(run.output);
             }
+        }
+    }
+
+    /// What it took until now of the node's sessions, and of its callers' patience.
+    pub(crate) fn usage(&self, id: &VersionId) -> ModelUsage {
+        let parts = self.sizes.iter().flat_map(|size| [&size.input, &size.infer, &size.output]);
+        let time = |ns: u64| Duration::from_nanos(ns);
+        let Spent { count: calls, ns: waited } = self.queue.read();
+        ModelUsage {
+            name: id.name.clone(),
+            version: id.version,
+            busy: time(parts.map(|part| part.read().ns).fold(0, u64::saturating_add)),
+            calls,
+            waited: time(waited),
+            refused: self.rejected.load(Relaxed).saturating_add(self.expired.load(Relaxed)),
         }
     }
 

@@ -11,10 +11,10 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process_group, setrlimit};
 use tokio::time::Instant;
 
-use crate::engine::clipped;
+use crate::{engine::clipped, memory::written_bytes};
 
 /// What such a process finds in its environment.
 ///
@@ -101,6 +101,23 @@ impl Drop for Subprocess {
             self.kill();
         }
     }
+}
+
+/// Limits the process that calls it, which has nothing else to do: its time on so many cores, and what it may take of memory
+/// beyond what it has.
+pub(crate) fn limit_itself(time_max: Duration, cores: usize, memory_max: Option<u64>) -> io::Result<()> {
+    let both = |value: u64| Rlimit { current: Some(value), maximum: Some(value) };
+    setrlimit(Resource::Core, both(0))?;
+    // What it took until now is less than a second. The first is a signal that says what it is, the second one that means
+    // anything.
+    let seconds = time_max.as_secs().saturating_add(1).saturating_mul(cores as u64);
+    setrlimit(Resource::Cpu, Rlimit { current: Some(seconds), maximum: Some(seconds.saturating_add(1)) })?;
+    if let Some(memory_max) = memory_max {
+        // What it may write to, and not its addresses: allocators reserve gibibytes of those and use a few.
+        let own = written_bytes().unwrap_or_default();
+        setrlimit(Resource::Data, both(own.saturating_add(memory_max)))?;
+    }
+    Ok(())
 }
 
 /// What a process says of itself, as it comes.

@@ -31,6 +31,7 @@ use tokio::time::Instant;
 
 pub(crate) use embed::{LENGTH_FILE, POOLING_FILE, TOKENIZER_FILE};
 pub(crate) use fitting::Fit;
+pub(crate) use numbers::floats;
 
 use crate::{
     check::{FittingRequest, ShapeLimits, check},

@@ -26,6 +26,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use findings::DIRECTORY as FINDINGS;
+
 use crate::{
     measure::Measurement,
     repository::Files,

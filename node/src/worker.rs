@@ -139,8 +139,8 @@ impl Worker {
     }
 }
 
-/// Gives the thread a lower priority. Without the right to it, the thread runs as any other.
-fn yield_to_the_network() {
+/// Gives the thread a lower priority, until it ends. Without the right to it, the thread runs as any other.
+pub fn yield_to_the_network() {
     // Linux counts threads as processes here; elsewhere this would slow the whole process.
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {

@@ -9,7 +9,7 @@ mod node;
 #[path = "../../fuzz/src/stable.rs"]
 mod stable;
 
-use lineside_node::fuzzing::model;
+use lineside_node::fuzzing::{gguf, model};
 
 /// Neighbours that the target tries: a second or two in an unoptimised build.
 const NEIGHBOURS: usize = 5_000;
@@ -20,8 +20,16 @@ fn every_seed_and_its_neighbours_pass_the_model_target() {
 }
 
 #[test]
+fn every_seed_and_its_neighbours_pass_the_gguf_target() {
+    stable::try_all("gguf", NEIGHBOURS, node::gguf);
+}
+
+#[test]
 fn seeds_are_models_but_for_those_that_say_what_is_wrong_with_them() {
     for (name, bytes) in stable::seeds("model") {
         assert_eq!(model(&bytes), !name.starts_with("refused-"), "{name}");
+    }
+    for (name, bytes) in stable::seeds("gguf") {
+        assert_eq!(gguf(&bytes), !name.starts_with("refused-"), "{name}");
     }
 }

@@ -6,7 +6,7 @@ use std::{path::PathBuf, sync::OnceLock};
 
 use lineside_node::{
     ChatMessage, FinishReason, Finished, GenerateRequest, GeneratedToken, Generation, Generator,
-    GeneratorConfig, Prompt, runtime,
+    GeneratorConfig, Prompt, TemplateOptions, runtime,
 };
 
 /// The model, loaded once; `None` where it was not fetched, which continuous integration has to do.
@@ -29,7 +29,11 @@ fn model() -> Option<&'static Generator> {
 }
 
 fn chat(question: &str) -> Prompt {
-    Prompt::Chat { messages: vec![ChatMessage::new("user", question)], tools: None }
+    Prompt::Chat {
+        messages: vec![ChatMessage::new("user", question)],
+        tools: None,
+        template_options: TemplateOptions::new(),
+    }
 }
 
 fn ask(model: &Generator, prompt: Prompt, max_tokens: usize) -> Generation {
@@ -127,7 +131,9 @@ async fn the_next_question_of_a_conversation_is_answered_from_where_it_stands() 
         ChatMessage::new("assistant", answer + &finished.text),
         ChatMessage::new("user", "And the motor?"),
     ];
-    let (_, second) = all(ask(model, Prompt::Chat { messages, tools: None }, 4)).await;
+    let (_, second) =
+        all(ask(model, Prompt::Chat { messages, tools: None, template_options: TemplateOptions::new() }, 4))
+            .await;
     let known = finished.usage.prompt_tokens;
     assert!(second.usage.cached_tokens >= known, "{:?} after {:?}", second.usage, finished.usage);
 }
@@ -138,7 +144,11 @@ async fn what_the_template_or_the_context_refuses_is_told_to_the_caller() {
     let long = GenerateRequest { prompt: chat(&"weld ".repeat(3000)), ..GenerateRequest::default() };
     let fault = model.generate(long).unwrap().finish().await.unwrap_err();
     assert!(fault.message.contains("the model's context ends at 2048"), "{fault}");
-    let robot = Prompt::Chat { messages: vec![ChatMessage::new("robot", "x")], tools: None };
+    let robot = Prompt::Chat {
+        messages: vec![ChatMessage::new("robot", "x")],
+        tools: None,
+        template_options: TemplateOptions::new(),
+    };
     let fault = model.generate(GenerateRequest { prompt: robot, ..GenerateRequest::default() }).unwrap_err();
     assert!(fault.message.contains("\"robot\" is no role"), "{fault}");
 }

@@ -1,6 +1,8 @@
 //! Installing the real ONNX Runtime with the machine's own pip. The one test that needs a package index.
 
-use lineside_node::runtime::{Build, EnsureError, InstallError, Origin, SearchPaths, VERSION};
+use lineside_node::runtime::{
+    Build, EnsureError, InstallError, InstallFailure, Origin, SearchPaths, VERSION,
+};
 
 #[test]
 fn the_library_is_downloaded_once_and_then_found() {
@@ -34,10 +36,10 @@ fn must_install() -> bool {
 /// What a developer's machine may lack. A wrong file, a full disk or a broken pip is a failure everywhere.
 fn needs_what_is_missing(error: &InstallError) -> bool {
     matches!(
-        error,
-        InstallError::Offline { .. }
-            | InstallError::NoPlatform(_)
-            | InstallError::NoPython
-            | InstallError::NoPip { .. }
+        error.failure(),
+        InstallFailure::Offline { .. }
+            | InstallFailure::NoPlatform(_)
+            | InstallFailure::NoPython
+            | InstallFailure::NoPip { .. }
     )
 }

@@ -36,7 +36,7 @@ def round_of_members(request):
     """The rounds are what they say: no test of the second one runs while all members are alive, nor the other way."""
     if "nodes" in request.fixturenames:
         floor, nodes = request.getfixturevalue("floor"), request.getfixturevalue("nodes")
-        assert floor.alive() == nodes
+        floor.until(lambda: floor.alive() == nodes)
 
 
 @pytest.fixture

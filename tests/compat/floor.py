@@ -1,8 +1,10 @@
 """A cluster of three members on this machine, each with a door: real processes of the binary that was just built."""
 
+import contextlib
 import json
 import os
 import pathlib
+import random
 import shutil
 import signal
 import socket
@@ -25,6 +27,12 @@ max_delay = "50ms"
 [queue]
 priority_levels = 2
 """
+# `talk` with a chat template that has tools.
+TOOLS = (
+    "{% for tool in tools or [] %}{{ tool | tojson }}\n{% endfor %}{% for message in messages %}"
+    "{{ message.role }}: {{ message.content }}{% for call in message.tool_calls or [] %}"
+    "<tool_call>{{ call.function.arguments.part }}</tool_call>{% endfor %}\n{% endfor %}assistant: "
+)
 # What an exporter writes into a model's file, as one does that is read by Ultralytics' own client.
 METADATA = {"author": "Ultralytics", "description": "a weld's \"seam\" \N{MICRO SIGN}m", "stride": "32", "imgsz": "[32, 32]"}
 PATIENCE_S = 40
@@ -47,15 +55,22 @@ class Floor:
             source = next(folder / name for folder in MODELS if (folder / name).is_dir())
             shutil.copytree(source, self.models / name)
         (self.models / "mlp" / "model.toml").write_text(JOINED)
+        clerk = shutil.copytree(self.models / "talk", self.models / "clerk")
+        marks = json.loads((clerk / "tokenizer_config.json").read_text())
+        (clerk / "tokenizer_config.json").write_text(json.dumps(marks | {"chat_template": TOOLS}))
         with open(self.models / "color" / "1" / "model.onnx", "ab") as model:
             model.write(b"".join(entry(key, value) for key, value in METADATA.items()))
         self.processes = {}
         self.http, self.grpc = free_port(), free_port()
-        doors = {"LINESIDE__GATEWAY__GRPC": f"127.0.0.1:{self.grpc}", "LINESIDE__GATEWAY__TLS": "cluster"}
+        doors = {
+            "LINESIDE__GATEWAY__GRPC": f"127.0.0.1:{self.grpc}",
+            "LINESIDE__GATEWAY__TLS": "cluster",
+            "LINESIDE__GATEWAY__SHARED_MEMORY": "true",
+        }
         self.start("press", ["up"], self.http, doors)
         for name in ["weld", "paint"]:
             self.start(name, ["up", "--join", self.token()], free_port(), {})
-        self.until(lambda: self.alive() == 3 and all(map(self.everywhere, SERVED)))
+        self.until(lambda: self.alive() == 3 and all(map(self.everywhere, [*SERVED, "clerk"])))
 
     def start(self, name, command, http, settings):
         environment = surroundings()
@@ -98,10 +113,8 @@ class Floor:
         self.until(lambda: get(self.http, "/v2", {"X-Api-Key": key}) is not None)
         return key
 
-    def command(self, *arguments):
-        done = subprocess.run(
-            [BINARY, *arguments], capture_output=True, text=True, env=surroundings(), timeout=PATIENCE_S
-        )
+    def command(self, *arguments, patience=PATIENCE_S):
+        done = subprocess.run([BINARY, *arguments], capture_output=True, text=True, env=surroundings(), timeout=patience)
         assert done.returncode == 0, f"{arguments}: {done.stderr}"
         return done.stdout.strip()
 
@@ -115,13 +128,13 @@ class Floor:
         return status and status["alive"]
 
     def everywhere(self, model):
-        members = rpc(self.http, "cluster.members")
+        members = rpc(self.http, "cluster.members") or {"members": []}
         rows = [row.get("member") or {} for row in members["members"] if row["state"] == "alive"]
         ready = [any(m["name"] == model and m["state"] == "READY" for m in row.get("models", [])) for row in rows]
         return len(ready) == 3 and all(ready)
 
-    def until(self, state, process=None):
-        deadline = time.monotonic() + PATIENCE_S
+    def until(self, state, process=None, patience=PATIENCE_S):
+        deadline = time.monotonic() + patience
         while not state():
             assert process is None or process.poll() is None, self.logs()
             assert time.monotonic() < deadline, self.logs()
@@ -146,10 +159,19 @@ def surroundings():
     return {k: v for k, v in os.environ.items() if not k.startswith("LINESIDE") or k == "LINESIDE_CACHE"}
 
 
+GIVEN_PORTS = set()
+
+
 def free_port():
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        return listener.getsockname()[1]
+    """A port for a server that starts later. Not one of those that the system gives to whoever connects meanwhile."""
+    while True:
+        port = random.SystemRandom().randrange(10_000, 30_000)
+        with socket.socket() as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp, contextlib.suppress(OSError):
+            tcp.bind(("127.0.0.1", port))
+            udp.bind(("127.0.0.1", port))
+            if port not in GIVEN_PORTS:
+                GIVEN_PORTS.add(port)
+                return port
 
 
 def get(port, path, headers=None):

@@ -12,6 +12,7 @@ import openai
 import pytest
 import replicate
 import standardwebhooks
+from test_predict import png
 
 INPUT = {"a": [1.0, 2.0], "b": [3.0, 4.0]}
 PATIENCE_S = 40
@@ -44,6 +45,11 @@ def receiver():
 
 def test_a_model_runs_and_its_output_comes_back(client):
     assert client.run("plant/add", input=INPUT)["sum"] == [4.0, 6.0]
+
+
+def test_a_picture_is_handed_in_as_the_client_does(client):
+    picture = io.BytesIO(png((0, 255, 0)))
+    assert client.run("plant/color", input={"image": picture})["verdict"] == "OK"
 
 
 def test_a_prediction_is_created_followed_listed_and_cancelled(client):

@@ -1,11 +1,26 @@
 """The openai package: its client needs a key, whatever it is, and asks for base64 by itself."""
 
 import asyncio
+import json
+from typing import Literal
 
 import openai
+import pydantic
 import pytest
 
 ALPHABET = "abcdefghijklmnopqrstuvwxyz"
+
+
+class Report(pydantic.BaseModel, extra="forbid"):
+    part: Literal["lid", "gear"]
+    count: Literal[1, 2, 3]
+    scratched: bool
+
+
+TOOL = {
+    "type": "function",
+    "function": {"name": "look", "strict": True, "parameters": Report.model_json_schema()},
+}
 
 
 @pytest.fixture
@@ -100,6 +115,38 @@ def test_a_text_comes_letter_by_letter(client):
     assert [choice.text for choice in texts.choices] == ["bc", "yz"]
 
 
+def test_an_answer_has_the_form_that_is_asked_for(client):
+    question = [{"role": "user", "content": "How is the part?"}]
+    answer = client.chat.completions.parse(model="talk", messages=question, response_format=Report)
+    assert isinstance(answer.choices[0].message.parsed, Report) and answer.choices[0].finish_reason == "stop"
+    options = {"response_format": {"type": "json_object"}, "max_tokens": 40}
+    assert client.chat.completions.create(model="talk", messages=question, **options).choices[0].message.content[0] == "{"
+
+
+def test_tools_are_called_and_their_results_are_read(client):
+    messages = [{"role": "user", "content": "How is the part?"}]
+    options = {"model": "clerk", "tools": [TOOL]}
+    choice = {"type": "function", "function": {"name": "look"}}
+    answer = client.chat.completions.create(messages=messages, tool_choice=choice, **options).choices[0]
+    [call] = answer.message.tool_calls
+    assert (answer.finish_reason, answer.message.content, call.function.name) == ("tool_calls", None, "look")
+    Report.model_validate_json(call.function.arguments)
+
+    messages += [answer.message, {"role": "tool", "tool_call_id": call.id, "content": "scratched"}]
+    assert client.chat.completions.create(messages=messages, **options).choices[0].message.content == ALPHABET
+    assert client.chat.completions.create(messages=messages, tool_choice="none", **options).choices[0].message.content
+
+
+def test_calls_of_tools_are_streamed(client):
+    messages = [{"role": "user", "content": "How is the part?"}]
+    options = {"model": "clerk", "tools": [TOOL], "tool_choice": {"type": "function", "function": {"name": "look"}}}
+    with client.chat.completions.stream(messages=messages, **options) as stream:
+        choice = stream.get_final_completion().choices[0]
+    [call] = choice.message.tool_calls
+    assert choice.finish_reason == "tool_calls" and call.id and call.function.name == "look"
+    Report.model_validate(json.loads(call.function.arguments))
+
+
 def test_what_a_language_model_cannot_do_is_told(client):
     question = [{"role": "user", "content": "What comes?"}]
     for options, words in [
@@ -107,7 +154,8 @@ def test_what_a_language_model_cannot_do_is_told(client):
         ({"messages": [{"role": "robot", "content": "x"}]}, "no role"),
         ({"messages": [{"role": "tool", "content": "x"}]}, "talk calls no tools"),
         ({"model": "embed"}, "no language model"),
-        ({"response_format": {"type": "json_object"}}, "not served"),
+        ({"response_format": {"type": "json_schema", "json_schema": {"name": "x", "schema": {"type": "x"}}}}, "schema"),
+        ({"tools": [TOOL], "tool_choice": "required"}, "calls no tools"),
     ]:
         with pytest.raises(openai.BadRequestError, match=words):
             client.chat.completions.create(**{"model": "talk", "messages": question} | options)

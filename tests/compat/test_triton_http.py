@@ -2,6 +2,7 @@
 
 import ast
 import asyncio
+import os
 
 import numpy as np
 import pytest
@@ -11,7 +12,7 @@ import tritonclient.http.aio as triton_aio
 import tritonclient.http.auth as triton_auth
 from floor import METADATA
 from tensors import ONLY_BINARY, VALUES, same
-from tritonclient.utils import InferenceServerException
+from tritonclient.utils import InferenceServerException, shared_memory
 
 FORMS = [(i, o) for i in ("json", "binary") for o in ("json", "binary")]
 
@@ -262,3 +263,27 @@ def addends(a, b):
 
 def add(client, a, b):
     return client.infer("add", addends(a, b)).as_numpy("sum").item()
+
+
+@pytest.mark.parametrize("module", [triton, triton_grpc])
+def test_tensors_in_shared_memory_do_not_travel(http, grpc, module):
+    values = np.array([1.5, -2], np.float32)
+    size = values.nbytes
+    region = shared_memory.create_shared_memory_region("all", f"/lineside-{os.getpid()}", 3 * size)
+    try:
+        shared_memory.set_shared_memory_region(region, [values, values])
+        with module.InferenceServerClient(http if module is triton else grpc) as client:
+            client.register_system_shared_memory("all", f"/lineside-{os.getpid()}", 3 * size)
+            inputs = [module.InferInput(name, [2], "FP32") for name in ("a", "b")]
+            for at, tensor in enumerate(inputs):
+                tensor.set_shared_memory("all", size, at * size)
+            output = module.InferRequestedOutput("sum")
+            output.set_shared_memory("all", size, 2 * size)
+            client.infer("add", inputs, outputs=[output])
+            got = shared_memory.get_contents_as_numpy(region, np.float32, [2], offset=2 * size)
+            assert got.tolist() == [3, -4]
+            client.unregister_system_shared_memory("all")
+            with pytest.raises(InferenceServerException, match="no region"):
+                client.infer("add", inputs)
+    finally:
+        shared_memory.destroy_shared_memory_region(region)

@@ -7,7 +7,6 @@ import pathlib
 import shutil
 import subprocess
 import time
-import urllib.error
 import urllib.request
 from collections.abc import Callable
 from typing import Any
@@ -118,7 +117,7 @@ class Machine:
             try:
                 with urllib.request.urlopen(url, json.dumps(ADD).encode(), timeout=5) as answer:
                     answers.append(json.load(answer))
-            except (urllib.error.URLError, ConnectionError):
+            except OSError:
                 return False
             return True
 
@@ -167,9 +166,9 @@ def eventually(state: Callable[[], object], story: Callable[[], str] = str) -> N
 
 
 def told(command: list[object], surroundings: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
-    """What became of a command on this machine."""
+    """What became of a command on this machine. A rollout waits for three machines, two minutes for each."""
     words = [str(word) for word in command]
-    return subprocess.run(words, check=False, env=surroundings, capture_output=True, text=True, timeout=PATIENCE_S * 2)
+    return subprocess.run(words, check=False, env=surroundings, capture_output=True, text=True, timeout=600)
 
 
 def ip(*arguments: str) -> None:

@@ -14,14 +14,15 @@ BACK = {name: numpy.dtype(kind) for kind, name in TYPES.items()}
 
 
 class Node:
-    def __init__(self, home, models):
+    def __init__(self, home, models, **settings):
+        """`settings` are environment variables."""
         self.http = free_port()
         arguments = ["up", "--data-dir", home / "data", "--models", models, "--no-mdns"]
         arguments += ["--listen", f"127.0.0.1:{free_port()}", "--http", f"127.0.0.1:{self.http}"]
         self.log = home / "log"
         with open(self.log, "w") as log:
             self.process = subprocess.Popen(
-                [BINARY, *arguments], stdout=log, stderr=subprocess.STDOUT, env=surroundings(), start_new_session=True
+                [BINARY, *arguments], stdout=log, stderr=subprocess.STDOUT, env=surroundings() | settings, start_new_session=True
             )
         self.wait([path.name for path in models.iterdir() if path.is_dir()])
 

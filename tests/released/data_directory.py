@@ -68,7 +68,8 @@ def check_identity(report: Report, product: Product, member: Member) -> None:
     report.check(member.node == released["node"], "the member has its node id", member.node)
     for key in ("cluster", "node", "role", "subject"):
         report.check(now[key] == released[key], f"its identity has the {key} {released[key]}", now[key])
-    row = product.members()["press"]
+    # It does not answer while it loads its models.
+    row = until(lambda: product.members().get("press"), 60) or {"member": {"cordoned": False}, "state": "unknown"}
     report.check(row["member"]["cordoned"], "the member is still cordoned", row["state"])
     outcome = product.call("undrain", "press")
     report.check(outcome.code == 0, "`lineside undrain` gives it work again", outcome.errors)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from member import Member, Request, until
+from member import Member, Request
 from report import Report, alike, names
 
 PATHS = """
@@ -106,8 +106,6 @@ def refusals(add: dict[str, Any]) -> Iterator[Case]:
 
 
 def check_answers(report: Report, member: Member, root: Path) -> None:
-    # Before a gateway has looked for others, a model that it does not know may still serve: 503.
-    until(lambda: member.get("/v2/models/none").status == 404)
     for case in cases(root):
         answer = member.ask(case.request)
         kind = answer.headers.get("content-type", "").split(";")[0]

@@ -75,6 +75,10 @@ pub(crate) fn command(plan: &Plan, around: &Surroundings<'_>) -> Command {
         ("log.format", "human".to_owned()),
     ];
     let mut settings: BTreeMap<_, _> = defaults.into_iter().collect();
+    if plan.binary.is_none() {
+        // A story says which node has which models. Earlier releases do not know the setting.
+        settings.insert("node.share", "false".to_owned());
+    }
     settings.extend(plan.settings.iter().map(|(key, value)| (key.as_str(), value.clone())));
     for (key, value) in settings.into_iter().filter(|(_, value)| !value.is_empty()) {
         command.env(format!("LINESIDE__{}", key.to_uppercase().replace('.', "__")), value);

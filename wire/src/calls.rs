@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, net::SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, Datatype, EngineInfo, ModelName, ModelVersion, NodeId, RequestId, Role, Standing, Task,
-    TrustStamp,
+    ClusterId, Datatype, EngineInfo, ModelName, ModelVersion, NodeId, RequestId, Role, SharedModels,
+    Standing, Task, TrustStamp,
 };
 
 /// The names of the methods.
@@ -35,6 +35,26 @@ pub mod method {
     /// What the models here have done (a gateway: those of the cluster): [`StatisticsParams`](crate::StatisticsParams) to
     /// [`StatisticsResult`](crate::StatisticsResult).
     pub const MODELS_STATISTICS: &str = "models.statistics";
+    /// How a version is made of files and pieces, of a member that has it: [`ManifestParams`](crate::ManifestParams) to
+    /// [`ModelManifest`](crate::ModelManifest).
+    pub const MODELS_MANIFEST: &str = "models.manifest";
+    /// Which pieces a member has of a version that it is fetching itself: [`ManifestParams`](crate::ManifestParams) to
+    /// [`HeldPieces`](crate::HeldPieces).
+    pub const MODELS_PIECES: &str = "models.pieces";
+    /// One piece of a version: [`PieceParams`](crate::PieceParams) to an empty map, the bytes behind.
+    pub const MODELS_PIECE: &str = "models.piece";
+    /// Brings a version into the cluster by way of a member that shares its models: [`OfferParams`](crate::OfferParams), its
+    /// [`ModelManifest`](crate::ModelManifest) behind, to [`OfferResult`](crate::OfferResult). Again, when all that was
+    /// missing was sent.
+    pub const MODELS_OFFER: &str = "models.offer";
+    /// A piece of what was offered: [`PieceParams`](crate::PieceParams), the bytes behind, to an empty map.
+    pub const MODELS_PUT: &str = "models.put";
+    /// Removes a model from the cluster, or brings it back: [`RemoveParams`](crate::RemoveParams) to
+    /// [`RemoveResult`](crate::RemoveResult).
+    pub const MODELS_REMOVE: &str = "models.remove";
+    /// How new versions do on this node beside the ones before, and a person's word on it:
+    /// [`RolloutParams`](crate::RolloutParams) to [`RolloutResult`](crate::RolloutResult).
+    pub const MODELS_ROLLOUT: &str = "models.rollout";
     /// Hands in a job. The params and results of all `jobs.` methods are JSON's, in MessagePack.
     pub const JOBS_SUBMIT: &str = "jobs.submit";
     /// One job, by its id.
@@ -50,6 +70,9 @@ pub mod method {
     /// A request about jobs, from the gateway that got it to the one that keeps them:
     /// [`JobsRequest`](crate::JobsRequest) to [`JobsAnswer`](crate::JobsAnswer).
     pub const JOBS_FORWARD: &str = "jobs.forward";
+    /// A connection with the server here that keeps copies of jobs: [`EngineConnectParams`](crate::EngineConnectParams) to `{}`,
+    /// then the stream carries its bytes.
+    pub const JOBS_ENGINE_CONNECT: &str = "jobs.engine.connect";
     /// What a member says of itself: [`MemberState`](super::MemberState).
     pub const MEMBER_STATE: &str = "member.state";
     /// Finishes what runs here, takes nothing new, leaves the cluster and ends: as SIGTERM. `{}` to `{}`, at once.
@@ -58,11 +81,16 @@ pub mod method {
     pub const MEMBER_CORDON: &str = "member.cordon";
     /// Takes work again. `{}` to `{}`.
     pub const MEMBER_UNDRAIN: &str = "member.undrain";
+    /// Settings that an administrator pushes: [`SettingsParams`](crate::SettingsParams) to
+    /// [`SettingsResult`](crate::SettingsResult).
+    pub const MEMBER_SETTINGS: &str = "member.settings";
     /// The members as this one sees them: [`MembersResult`](super::MembersResult).
     pub const CLUSTER_MEMBERS: &str = "cluster.members";
     /// The same as a streamed result: one [`MembersResult`](super::MembersResult) at once and one at each change, until
     /// the caller cancels.
     pub const CLUSTER_WATCH: &str = "cluster.watch";
+    /// What a gateway's own callers had models do in the last hour: `{}` to [`ActivityResult`](crate::ActivityResult).
+    pub const GATEWAY_ACTIVITY: &str = "gateway.activity";
     /// A summary of the cluster: [`ClusterStatus`](super::ClusterStatus).
     pub const CLUSTER_STATUS: &str = "cluster.status";
     /// A new certificate for the caller, which it asks of a member with the authority's key:
@@ -404,6 +432,12 @@ pub struct MemberState {
     /// The texts are for people.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub problems: BTreeMap<String, String>,
+    /// What an operator says of the machine (`member.labels`).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// The models that it shares; absent on a member that does not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared: Option<Box<SharedModels>>,
 }
 
 impl MemberState {
@@ -432,6 +466,8 @@ impl MemberState {
             trust: TrustStamp { number: 0, hash: 0 },
             authority: false,
             problems: BTreeMap::new(),
+            labels: BTreeMap::new(),
+            shared: None,
         }
     }
 }

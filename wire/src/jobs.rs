@@ -1,4 +1,4 @@
-//! Requests about jobs between gateways: each answers for the jobs of all.
+//! Requests about jobs between gateways, where each answers for the jobs of all, and between those that keep copies.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,4 +24,24 @@ pub struct JobsAnswer {
     pub status: u16,
     /// Names and values.
     pub headers: Vec<(String, String)>,
+}
+
+/// The params of `jobs.engine.connect`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EngineConnectParams {
+    /// Which server, by its number: its place among the members that the settings name, from 1. The called member refuses
+    /// if it runs another one: the two may have different settings for a moment.
+    pub server: u8,
+    /// Which of its ports.
+    pub port: EnginePort,
+}
+
+/// A port of a server that keeps copies of jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum EnginePort {
+    /// For those that have jobs copied.
+    Clients,
+    /// For the other servers.
+    Routes,
 }

@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
 
+use crate::{gateway_method, method};
+
 /// Keys that a cluster can have at one time: their list is part of the trust list, which must fit an answer.
 pub const API_KEYS_MAX: usize = 1024;
 
@@ -18,6 +20,20 @@ pub const API_KEY_PATTERNS_MAX: usize = 16;
 
 /// Longest pattern, in bytes: that of the longest model name.
 pub const API_KEY_PATTERN_BYTES_MAX: usize = 128;
+
+/// Methods that a key has only where it names them: no `*` stands for them. A key that may do everything with models, or
+/// that was made before there were these, empties no machine and lets none in.
+pub const NAMED_METHODS: [&str; 6] = [
+    method::MEMBER_CORDON,
+    method::MEMBER_UNDRAIN,
+    method::MEMBER_DRAIN,
+    gateway_method::TOKENS_CREATE,
+    gateway_method::REQUESTS_GET,
+    API_KEY_PUSH,
+];
+
+/// To bring models into the cluster by HTTP; no method of a call.
+pub const API_KEY_PUSH: &str = "repository.push";
 
 /// One API key, as every gateway knows it. Travels in the [`TrustList`](crate::TrustList), so that it is signed by the
 /// authority and reaches every member within seconds. There is no secret in it: the key itself is 256 random bits, of
@@ -67,7 +83,7 @@ impl ApiKey {
     /// Whether it may use a method.
     #[must_use]
     pub fn may_call(&self, method: &str) -> bool {
-        self.methods.iter().any(|pattern| matches_pattern(pattern, method))
+        self.methods.iter().any(|pattern| allows_method(pattern, method))
     }
 
     /// Whether it may use a model.
@@ -75,6 +91,12 @@ impl ApiKey {
     pub fn may_use(&self, model: &str) -> bool {
         self.models.iter().any(|pattern| matches_pattern(pattern, model))
     }
+}
+
+/// Whether a pattern of a key's methods allows this one.
+#[must_use]
+pub fn allows_method(pattern: &str, method: &str) -> bool {
+    if NAMED_METHODS.contains(&method) { pattern == method } else { matches_pattern(pattern, method) }
 }
 
 /// Whether a text is what a pattern says: `*` stands for any characters, or none, and everything else for itself.
@@ -133,6 +155,24 @@ mod tests {
         ] {
             assert!(!matches_pattern(pattern, text), "{pattern} {text}");
         }
+    }
+
+    #[test]
+    fn what_changes_the_cluster_itself_has_to_be_named() {
+        let key = |methods: &[&str]| ApiKey {
+            id: ByteArray::new([1; 8]),
+            hash: ByteArray::new([2; 32]),
+            name: "press-7".to_owned(),
+            models: vec!["*".to_owned()],
+            methods: methods.iter().map(|method| (*method).to_owned()).collect(),
+            expires: None,
+            rate: None,
+            burst: None,
+        };
+        let all = key(&["*", "member.*"]);
+        assert!(all.may_call("models.unload") && NAMED_METHODS.iter().all(|method| !all.may_call(method)));
+        let named = key(&["member.cordon"]);
+        assert!(named.may_call("member.cordon") && !named.may_call("member.drain"));
     }
 
     #[test]

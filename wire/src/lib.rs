@@ -11,10 +11,13 @@
 //!
 //! This crate knows no socket, no runtime, no model.
 
+mod activity;
 mod address;
 mod calls;
+mod copies;
 mod fault;
 mod frame;
+pub mod gateway_method;
 mod ids;
 mod jobs;
 mod keys;
@@ -23,7 +26,9 @@ mod message;
 mod payload;
 pub mod problem;
 mod renamed;
+mod rollout;
 mod service;
+mod settings;
 mod split;
 mod standing;
 mod strict;
@@ -33,18 +38,24 @@ pub mod testing;
 mod text;
 mod trust;
 
+pub use activity::{ActivityResult, ModelActivity};
 pub use calls::{
     CallContext, CancelParams, ClusterStatus, Empty, Greeting, Health, InferParams, InferResult, LoadReport,
     MemberRow, MemberState, MembersResult, ModelInfo, ModelParams, ModelState, ModelsResult,
     PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec, method,
 };
+pub use copies::{
+    COPIES_MAX, ContentHash, GREETED_COPIES_MAX, HeldPieces, InvalidHash, ManifestFile, ManifestParams,
+    ModelCopy, ModelManifest, ModelRemoval, OfferParams, OfferResult, PIECE_BYTES, PieceParams, RemoveParams,
+    RemoveResult, SharedModels,
+};
 pub use fault::{Executed, FAULT_MESSAGE_BYTES_MAX, Fault, FaultCode};
 pub use frame::{FRAME_HEAD_BYTES, FrameHead, FrameKind, InvalidFrame, Limits};
 pub use ids::{ClusterId, InvalidId, InvalidModelName, ModelName, ModelVersion, NodeId, Role};
-pub use jobs::{JobsAnswer, JobsRequest};
+pub use jobs::{EngineConnectParams, EnginePort, JobsAnswer, JobsRequest};
 pub use keys::{
-    API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEYS_BYTES_MAX, API_KEYS_MAX, API_KEYS_REVOKED_MAX,
-    ApiKey, RevokedApiKey, matches_pattern,
+    API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEY_PUSH, API_KEYS_BYTES_MAX, API_KEYS_MAX,
+    API_KEYS_REVOKED_MAX, ApiKey, NAMED_METHODS, RevokedApiKey, allows_method, matches_pattern,
 };
 pub use lists::{ANSWER_LIST_BYTES_MAX, REQUEST_LIST_BYTES_MAX, shorten_members, shorten_models};
 pub use message::{
@@ -52,15 +63,20 @@ pub use message::{
     shared_part,
 };
 pub use payload::{AlignedBuffer, PayloadBuilder, TENSOR_ALIGN, aligned_len};
+pub use rollout::{RolloutInfo, RolloutOrder, RolloutParams, RolloutResult, RolloutState, RolloutStatus};
 pub use service::{
     BatchStatistics, BatchingInfo, ChangeParams, ChangeResult, DeclaredInfo, EngineInfo, Isolation,
     ModelStatistics, NodeChange, Spent, StatisticsParams, StatisticsResult, Task, VersionPolicy,
 };
+pub use settings::{SettingsParams, SettingsResult, SettingsStep};
 pub use split::{TENSORS_MAX, Tensor, join_tensors, split_pieces, split_tensors};
 pub use standing::{InvalidStanding, Standing};
 pub use strict::{DEPTH_MAX, InvalidDocument, MAP_ENTRIES_MAX};
 pub use tensor::{Datatype, InvalidTensor, RANK_MAX, Shape, bytes_elements, bytes_tensor};
-pub use text::{FinishReason, GenerateParams, GeneratedEnd, GeneratedItem, TextModel, TokenLogprob};
+pub use text::{
+    BEGUN_TOKENS_MAX, FinishReason, GenerateParams, GeneratedEnd, GeneratedItem, TextBegun, TextModel,
+    TokenLogprob, ToolCall,
+};
 pub use trust::{
     AUTHORITIES_MAX, CSR_BYTES_MAX, Enrolled, JoinParams, REVOKED_MAX, RenewExpiredParams, RenewParams,
     SignedTrust, TrustList, TrustSignature, TrustStamp, TrustedAuthority, WEB_NAMES_MAX, WebParams,

@@ -10,7 +10,7 @@ use std::{
 
 use serde::Serialize;
 
-use crate::{EngineInfo, MemberState, MembersResult, ModelInfo};
+use crate::{EngineInfo, MemberState, MembersResult, ModelInfo, SharedModels};
 
 /// Most bytes of a list of models in a request, whose document ends at 64 KiB: a greeting has one.
 pub const REQUEST_LIST_BYTES_MAX: usize = 48 << 10;
@@ -52,6 +52,15 @@ pub fn shorten_members(list: &mut MembersResult, bytes_max: usize) {
     if document_bytes(list) <= bytes_max {
         return;
     }
+    // Nobody sends calls by it.
+    let members = list.members.iter_mut().filter_map(|row| row.member.as_mut());
+    for shared in members.filter_map(|member| member.shared.as_mut()) {
+        // That it shares stays: whoever brings a model in looks for such a member.
+        **shared = SharedModels::default();
+    }
+    if document_bytes(list) <= bytes_max {
+        return;
+    }
     let mut told = BTreeSet::new();
     for model in
         list.members.iter_mut().filter_map(|row| row.member.as_mut()).flat_map(|member| &mut member.models)
@@ -84,14 +93,23 @@ pub fn shorten_members(list: &mut MembersResult, bytes_max: usize) {
 /// What callers go by.
 fn head(model: &ModelInfo) -> ModelInfo {
     let engine = model.engine.as_ref().filter(|engine| {
-        let EngineInfo { on_demand, stateful, isolation, text, .. } = engine.as_ref();
-        *on_demand || *stateful || isolation.is_some() || text.is_some()
+        let EngineInfo { on_demand, stateful, isolation, text, rollout, .. } = engine.as_ref();
+        *on_demand || *stateful || isolation.is_some() || text.is_some() || rollout.is_some()
     });
     let engine = engine.map(|engine| {
-        let EngineInfo { on_demand, stateful, isolation, sha256, text, .. } = engine.as_ref().clone();
+        let EngineInfo { on_demand, stateful, isolation, sha256, text, rollout, .. } =
+            engine.as_ref().clone();
         // Other nodes isolate the same files.
         let sha256 = if isolation.is_some() { sha256 } else { String::new() };
-        Box::new(EngineInfo { on_demand, stateful, isolation, sha256, text, ..EngineInfo::default() })
+        Box::new(EngineInfo {
+            on_demand,
+            stateful,
+            isolation,
+            sha256,
+            text,
+            rollout,
+            ..EngineInfo::default()
+        })
     });
     ModelInfo {
         name: model.name.clone(),

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ModelInfo, ModelName, ModelVersion, NodeId, TextModel};
+use crate::{ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TextModel};
 
 /// What a model does with an input that is no tensor of its own. The node turns it into tensors and back, as the
 /// model's settings say.
@@ -243,6 +243,9 @@ pub struct EngineInfo {
     /// What it can do as a language model; absent where it is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub text: Option<TextModel>,
+    /// How it does, or did, beside the version before; absent where it took over at once.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutInfo>,
 }
 
 /// What a model's files say for clients alone: it is told as it was written.

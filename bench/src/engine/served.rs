@@ -98,7 +98,7 @@ pub(crate) fn until_ready(to: SocketAddr, body: &Body) -> anyhow::Result<()> {
 }
 
 /// A repository with these models beside the identities.
-fn repository(identities: &Identities, models: &[(&str, &Path)]) -> anyhow::Result<String> {
+pub(crate) fn repository(identities: &Identities, models: &[(&str, &Path)]) -> anyhow::Result<String> {
     let repository = identities.home.path().join("models");
     for (name, from) in models {
         copy(from, &repository.join(name)).with_context(|| format!("{} is not there", from.display()))?;

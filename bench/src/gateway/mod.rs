@@ -9,6 +9,7 @@
 
 pub(crate) mod body;
 pub(crate) mod echo;
+mod instructions;
 mod lineside;
 pub(crate) mod nginx;
 mod runner;
@@ -35,6 +36,9 @@ pub(crate) struct Args {
     /// Pairs of rounds per case; the medians are printed
     #[arg(long, default_value_t = 5)]
     pub(crate) pairs: usize,
+    /// Count the instructions of a request, and measure nothing else
+    #[arg(long)]
+    pub(crate) instructions: bool,
     /// Seconds of one round
     #[arg(long, default_value_t = 2)]
     pub(crate) round_s: u64,
@@ -94,13 +98,15 @@ impl Measured for Case<'_> {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    print_machine();
-    print_head();
-    let ratios = measure(args)?;
-    if let Some(path) = &args.json {
-        std::fs::write(path, serde_json::to_vec_pretty(&ratios)?)?;
+    if !args.instructions {
+        print_machine();
+        print_head();
+        let ratios = measure(args)?;
+        if let Some(path) = &args.json {
+            std::fs::write(path, serde_json::to_vec_pretty(&ratios)?)?;
+        }
     }
-    Ok(())
+    instructions::print(&member::binary(args.lineside.clone())?, args.onnxruntime.as_deref())
 }
 
 /// Measures and prints every case.

@@ -2,10 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use lineside_wire::{API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, matches_pattern};
-use rand::RngExt as _;
+use lineside_wire::{API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, allows_method};
 use serde_bytes::ByteArray;
-use zeroize::Zeroizing;
 
 use super::{
     API_KEY_LIFETIME_MAX, API_KEY_METHODS, ApiKeyOrder, ApiKeyRow, Authority, AuthorityError, check_name,
@@ -47,8 +45,7 @@ impl Draft<'_> {
     fn create_key(&mut self, order: &ApiKeyOrder) -> Result<WholeApiKey, AuthorityError> {
         check(order)?;
         self.check_current()?;
-        let key =
-            WholeApiKey { id: ApiKeyId(rand::rng().random()), secret: Zeroizing::new(rand::rng().random()) };
+        let key = WholeApiKey::random();
         let expires = order.lifetime.map(|lifetime| seconds(self.now + lifetime));
         let known = ApiKey {
             id: ByteArray::new(key.id.0),
@@ -109,7 +106,7 @@ fn check(order: &ApiKeyOrder) -> Result<(), AuthorityError> {
         ));
     }
     let none = |pattern: &&String| {
-        !usable(pattern) || !API_KEY_METHODS.iter().any(|method| matches_pattern(pattern, method))
+        !usable(pattern) || !API_KEY_METHODS.iter().any(|method| allows_method(pattern, method))
     };
     if let Some(wrong) = order.methods.iter().find(none) {
         let wrong: String = wrong.chars().take(160).collect();

@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lineside_wire::{NodeId, Role, SignedTrust, method};
+pub use lineside_wire::API_KEY_PUSH;
+use lineside_wire::{NodeId, Role, SignedTrust, gateway_method, method};
 use rand::RngExt as _;
 use zeroize::Zeroizing;
 
@@ -112,8 +113,8 @@ pub struct ApiKeyOrder {
 }
 
 /// What an API key can be allowed. Those that a gateway allows together stand for each other: `models.list` and
-/// `models.get`, and the three about the cluster.
-pub const API_KEY_METHODS: [&str; 10] = [
+/// `models.get`, the three about the cluster, and cordoning a machine and taking that back.
+pub const API_KEY_METHODS: [&str; 16] = [
     method::INFER,
     method::MODELS_LIST,
     method::MODELS_GET,
@@ -124,9 +125,15 @@ pub const API_KEY_METHODS: [&str; 10] = [
     method::CLUSTER_STATUS,
     method::CLUSTER_WATCH,
     API_KEY_LOGGING,
+    method::MEMBER_CORDON,
+    method::MEMBER_UNDRAIN,
+    method::MEMBER_DRAIN,
+    gateway_method::TOKENS_CREATE,
+    gateway_method::REQUESTS_GET,
+    API_KEY_PUSH,
 ];
 
-/// The one of [`API_KEY_METHODS`] that is no call between members: to see and change what a gateway logs.
+/// One of [`API_KEY_METHODS`] that is no call between members: to see and change what a gateway logs.
 pub const API_KEY_LOGGING: &str = "logging";
 
 /// How long an API key can be used when nobody says: it is in a program, and nobody renews it by itself.

@@ -1,4 +1,7 @@
-//! `lineside config check | show`.
+//! `lineside config check | show | push`.
+
+pub(super) mod push;
+mod rolling;
 
 use std::path::PathBuf;
 
@@ -18,6 +21,8 @@ pub(crate) enum ConfigCommand {
     Check(CheckArgs),
     /// Show the settings that a member would start with here
     Show(ShowArgs),
+    /// Give many members the same settings: checked everywhere first, then one restart after the other where it takes one
+    Push(push::PushArgs),
 }
 
 /// `lineside config check`.
@@ -50,6 +55,7 @@ impl ConfigCommand {
         match self {
             Self::Check(args) => check(args),
             Self::Show(args) => show(args),
+            Self::Push(args) => args.run(),
         }
     }
 }

@@ -87,7 +87,7 @@ impl ConnectArgs {
 }
 
 /// What a command connects with.
-pub(super) struct Ready {
+pub(crate) struct Ready {
     pub(super) config: Config,
     pub(super) identity: Credentials,
     /// Whether a person named that identity.
@@ -160,14 +160,21 @@ fn load_identity(place: &Place, config: &Config) -> Result<Credentials, Failure>
         let is_pair = matches!(place, Place::Pair { .. });
         match error {
             error @ IdentityError::Incomplete(_) if !is_pair => unusable_identity(&what, &error),
-            IdentityError::Missing(_) | IdentityError::File { .. } | IdentityError::Incomplete(_) => Failure::new(
-                Exit::Failure,
-                what,
-                error,
-                "name the member's --data-dir, or an identity of its own with --identity DIR or --cert FILE --key FILE; a \
-                 line that makes one is printed, on the machine with the authority's key, by: lineside token create \
-                 --role client",
-            ),
+            IdentityError::Missing(_) | IdentityError::File { .. } | IdentityError::Incomplete(_) => {
+                // Its own words are for a member, which would join here.
+                let why = match error {
+                    IdentityError::Missing(directory) => format!("{} holds none", directory.display()),
+                    error => error.to_string(),
+                };
+                Failure::new(
+                    Exit::Failure,
+                    what,
+                    why,
+                    "name the member's --data-dir, or an identity of its own with --identity DIR or --cert FILE --key FILE; \
+                     a line that makes one is printed, on the machine with the authority's key, by: lineside token create \
+                     --role client",
+                )
+            }
             error => unusable_identity(&what, &error),
         }
     })
@@ -309,7 +316,11 @@ pub(crate) fn not_answered(error: &AskError) -> Failure {
         }
         AskError::Refused { .. } => (Exit::Failure, ""),
     };
-    Failure::new(exit, "the cluster did not answer", error, remedy)
+    let what = match error {
+        AskError::Refused { .. } => "the cluster refused this",
+        _ => "the cluster did not answer",
+    };
+    Failure::new(exit, what, error, remedy)
 }
 
 /// The members as that one sees them whom the command line names: the first of --connect that answered, else the one that

@@ -9,7 +9,7 @@ use clap::Args;
 use lineside_client::{Client, Standing};
 use lineside_wire::{Empty, MemberRow, ModelState, Role, method};
 
-use self::operator::Operator;
+pub(crate) use self::operator::Operator;
 use super::{
     connect::{ConnectArgs, label, not_answered},
     passphrase::PassphraseArgs,

@@ -36,7 +36,7 @@ struct Row {
 }
 
 /// What only the gateway says, about requests that no node has seen.
-const OF_THE_GATEWAY: [(&str, u16, &str, &str); 9] = [
+const OF_THE_GATEWAY: [(&str, u16, &str, &str); 19] = [
     (
         "UNAUTHENTICATED",
         401,
@@ -71,6 +71,46 @@ const OF_THE_GATEWAY: [(&str, u16, &str, &str); 9] = [
         "`nodes` of the answer says which, and why",
     ),
     ("NOT_READY", 503, "this gateway can get no model served now", "`lineside status` says what is missing"),
+    ("JOB_NOT_FOUND", 404, "the id is none of a job", "`lineside jobs` lists those there are"),
+    (
+        "JOB_GONE",
+        410,
+        "the job's time is over, or it is not one of yours",
+        "fetch results sooner, or keep them longer (jobs.keep_results)",
+    ),
+    (
+        "JOB_HAS_NO_ANSWER",
+        409,
+        "the job was cancelled, or failed without an answer",
+        "`lineside jobs ID` says which, and why; `lineside jobs retry ID` runs a failed one again",
+    ),
+    (
+        "REQUEST_IN_PROGRESS",
+        409,
+        "a request with this Idempotency-Key is being taken just now",
+        "send it again: the answer is the same job",
+    ),
+    (
+        "IDEMPOTENCY_KEY_REUSED",
+        422,
+        "this Idempotency-Key came with another body before",
+        "give each request a key of its own",
+    ),
+    ("FILE_OF_BATCH", 409, "the file belongs to a batch", "it is deleted with the batch (jobs.keep_results)"),
+    ("JOBS_OFF", 501, "this gateway takes no jobs", "ask another one, or set jobs.enabled"),
+    (
+        "STORE_FULL",
+        503,
+        "there is no room for another job",
+        "free some of the disk, or raise jobs.count_max or jobs.bytes_max; requests without Prefer: respond-async are served",
+    ),
+    ("STORE_BROKEN", 503, "the store of jobs fails", "the log of the member says why: look at its disk"),
+    (
+        "COPIES_UNAVAILABLE",
+        503,
+        "too few of the servers with copies of jobs can be reached",
+        "`lineside jobs engine` says how each of them is, and what to do",
+    ),
 ];
 
 /// What a fault means, and what whoever sees it does. Without a catch-all, so that a new one stops at the compiler.
@@ -152,7 +192,9 @@ fn rows() -> Vec<Row> {
     let of_gateway = OF_THE_GATEWAY.map(|(code, status, means, remedy)| {
         let (executed, retryable) = match code {
             "CHANGE_FAILED" => (Executed::Maybe, true),
-            "NOT_READY" => (Executed::No, true),
+            "NOT_READY" | "REQUEST_IN_PROGRESS" | "STORE_FULL" | "STORE_BROKEN" | "COPIES_UNAVAILABLE" => {
+                (Executed::No, true)
+            }
             _ => (Executed::No, false),
         };
         Row { code, status, number: None, executed, retryable, means, remedy }
@@ -169,14 +211,16 @@ impl ExplainArgs {
                 row.code.eq_ignore_ascii_case(wanted)
                     || row.number.is_some_and(|number| number.to_string() == *wanted)
             };
-            let nearest =
-                rows.iter().min_by_key(|row| strsim::damerau_levenshtein(row.code, &wanted.to_uppercase()));
+            let wanted_code = wanted.to_uppercase();
+            let distance = |row: &&Row| strsim::damerau_levenshtein(row.code, &wanted_code);
+            let nearest = rows.iter().min_by_key(distance).filter(|row| distance(row) <= wanted.len() / 3);
+            let all = "`lineside explain` lists all";
             let remedy =
-                nearest.map(|row| format!("did you mean {}? `lineside explain` lists all", row.code));
+                nearest.map_or_else(|| all.to_owned(), |row| format!("did you mean {}? {all}", row.code));
             rows.retain(is_meant);
             if rows.is_empty() {
                 let what = format!("{wanted:?} is no code of an error");
-                return Err(Failure::new(Exit::Usage, what, "", remedy.unwrap_or_default()));
+                return Err(Failure::new(Exit::Usage, what, "", remedy));
             }
         }
         match (self.format.output, &rows[..]) {

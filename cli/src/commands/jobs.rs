@@ -1,5 +1,7 @@
 //! `lineside jobs`: requests that were taken for later.
 
+mod engine;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
@@ -9,14 +11,15 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tokio::time::sleep;
 
-use super::connect::{ConnectArgs, not_answered};
+use self::engine::{Engine, EngineArgs};
+use super::connect::{ConnectArgs, members, not_answered};
 use crate::{
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Table},
 };
 
-/// How long one question waits for a change: less than a question may take.
-const WATCHED_MS: u64 = 3_000;
+/// How long one question waits for a change: less than one member may take for any.
+const WATCHED_MS: u64 = 1_500;
 
 /// Between two tries to ask for a job that cannot be asked for now.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -60,6 +63,8 @@ enum Action {
     Cancel(CancelArgs),
     /// Run a job again that failed or was cancelled, or all that failed
     Retry(RetryArgs),
+    /// Show or choose the members that keep copies of all jobs
+    Engine(EngineArgs),
 }
 
 /// How far a job is.
@@ -138,6 +143,20 @@ struct Job {
     revision: String,
 }
 
+/// What of a watched folder or broker is shown.
+#[derive(Deserialize)]
+struct Broker {
+    gateway: String,
+    name: String,
+    kind: String,
+    model: String,
+    connected: bool,
+    error: Option<String>,
+    taken: u64,
+    refused: u64,
+    answered: u64,
+}
+
 fn object(text: &str) -> Result<Map<String, Value>, String> {
     serde_json::from_str(text)
         .map_err(|error| format!("{error}: write a JSON object, for example {{\"a\":[1,2]}}"))
@@ -154,8 +173,10 @@ impl JobsArgs {
                 show(&job, args.format.output).map(|_| Exit::Ok)
             }),
             (Some(Action::Retry(args)), _) => retry(args),
+            (Some(Action::Engine(args)), _) => args.run(),
             (None, Some(id)) => connect.run(async move |client| {
-                let job = ask(client, method::JOBS_GET, &json!({"id": id})).await?;
+                let mut job = ask(client, method::JOBS_GET, &json!({"id": id})).await?;
+                say_what_waits(client, [&mut job]).await?;
                 if watch { watched(client, job, output).await } else { show(&job, output).map(|_| Exit::Ok) }
             }),
             (None, None) => connect.run(async move |client| {
@@ -163,7 +184,9 @@ impl JobsArgs {
                 if let Some(status) = status.and_then(|status| status.to_possible_value()) {
                     params["status"] = status.get_name().into();
                 }
-                list(&ask(client, method::JOBS_LIST, &params).await?, output)
+                let mut jobs = ask(client, method::JOBS_LIST, &params).await?;
+                say_what_waits(client, jobs["results"].as_array_mut().into_iter().flatten()).await?;
+                list(&jobs, output)
             }),
         }
     }
@@ -171,6 +194,24 @@ impl JobsArgs {
 
 async fn ask(client: &Client, method: &'static str, params: &Value) -> Result<Value, Failure> {
     client.ask(method, params).await.map_err(|error| not_answered(&error))
+}
+
+/// Gives jobs a reason that wait for a model which nobody has.
+async fn say_what_waits(client: &Client, jobs: impl IntoIterator<Item = &mut Value>) -> Result<(), Failure> {
+    let mut waiting = jobs.into_iter().filter(|job| job["status"] == "starting").peekable();
+    if waiting.peek().is_none() {
+        return Ok(());
+    }
+    let rows = members(client).await?.members;
+    let known = || rows.iter().filter_map(|row| row.member.as_ref()).flat_map(|member| &member.models);
+    for job in waiting {
+        let name =
+            job["model"].as_str().and_then(|model| model.split(':').next()).unwrap_or_default().to_owned();
+        if !known().any(|model| model.name.as_str() == name) {
+            job["error"] = format!("no node has the model {name}").into();
+        }
+    }
+    Ok(())
 }
 
 fn submit(args: SubmitArgs) -> Outcome {
@@ -204,6 +245,14 @@ fn retry(args: RetryArgs) -> Outcome {
     connect.run(async move |client| {
         if let Some(id) = id {
             let job = ask(client, method::JOBS_RETRY, &json!({"id": id})).await?;
+            if job["status"] == "succeeded" {
+                return Err(Failure::new(
+                    Exit::Failure,
+                    "the job does not run again",
+                    "it has succeeded",
+                    "`lineside jobs ID` shows its result; hand it in anew to have another one",
+                ));
+            }
             return show(&job, output).map(|_| Exit::Ok);
         }
         // All are listed before one runs: what fails again at once would be found for ever.
@@ -296,6 +345,15 @@ fn list(document: &Value, output: Format) -> Outcome {
     if !missing.is_empty() {
         output::note(format_args!("without the jobs of {}, which did not answer", missing.join(", ")));
     }
+    let engines = document["engines"].as_array().into_iter().flatten();
+    for engine in engines.filter_map(|engine| Engine::deserialize(engine).ok()) {
+        output::note(engine.told());
+    }
+    let brokers = document["brokers"].as_array().into_iter().flatten().map(Broker::deserialize);
+    let brokers: Vec<_> = brokers.filter_map(Result::ok).collect();
+    if !brokers.is_empty() {
+        output::data(format_args!("\n{}", broker_table(&brokers)))?;
+    }
     Ok(Exit::Ok)
 }
 
@@ -306,6 +364,21 @@ fn table<'a>(jobs: impl IntoIterator<Item = &'a Job>) -> Table {
         let cells = [id.clone(), model.clone(), status.clone(), attempts.to_string(), created];
         let [id, model, status, attempts, created] = cells;
         table.row([id, model, status, attempts, created, error.clone().unwrap_or_default()]);
+    }
+    table
+}
+
+/// Where requests come from beside HTTP.
+fn broker_table(brokers: &[Broker]) -> Table {
+    let heads = ["BROKER", "KIND", "GATEWAY", "MODEL", "STATUS", "TAKEN", "REFUSED", "ANSWERED", "REASON"];
+    let mut table = Table::new(heads).right([5, 6, 7]);
+    for Broker { gateway, name, kind, model, connected, error, taken, refused, answered } in brokers {
+        let status = if *connected { "connected" } else { "connecting" };
+        let counts = [taken, refused, answered].map(u64::to_string);
+        let [taken, refused, answered] = counts;
+        let [name, kind, gateway, model] = [name, kind, gateway, model].map(String::clone);
+        let reason = error.clone().unwrap_or_default();
+        table.row([name, kind, gateway, model, status.to_owned(), taken, refused, answered, reason]);
     }
     table
 }

@@ -11,7 +11,7 @@ use lineside_certs::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_MARK, API_KEY_METHODS, ApiKeyId, ApiKeyOrder, ApiKeyRow,
     ApiKeyState, WholeApiKey,
 };
-use lineside_wire::{matches_pattern, method};
+use lineside_wire::{allows_method, method};
 use serde::Serialize;
 
 use super::{
@@ -327,7 +327,7 @@ fn select<'a>(rows: &'a [ApiKeyRow], wanted: &str) -> Result<&'a ApiKeyRow, Fail
 
 /// A method that there is, or a pattern of some.
 fn known_method(text: &str) -> Result<String, String> {
-    if API_KEY_METHODS.iter().any(|method| matches_pattern(text, method)) {
+    if API_KEY_METHODS.iter().any(|method| allows_method(text, method)) {
         return Ok(text.to_owned());
     }
     let distance = |method: &&&str| strsim::damerau_levenshtein(text, method);

@@ -2,7 +2,7 @@
 
 mod banner;
 
-use std::sync::Arc;
+use std::{os::unix::process::CommandExt as _, process::Command, sync::Arc};
 
 use clap::Args;
 use lineside_certs::Token;
@@ -10,10 +10,11 @@ use lineside_gateway::LogControl;
 
 use crate::{
     args::{SettingsArgs, flags},
-    config::{Config, Flag},
+    config::{Beginning, Config, ConfigSource, Flag},
     exit::{Exit, Failure, OrFail as _, Outcome},
     log,
     member::{self, OnStarted, Roles, RunOptions, Shutdown, SystemdNotifier},
+    output,
 };
 use banner::StartupBanner;
 
@@ -154,25 +155,69 @@ impl MemberArgs {
         ]);
         given.extend(more);
         let config_source = self.settings.config_source(given);
-        let loaded = config_source.load()?;
-        loaded.check_paths()?;
-        log::start(&loaded.config.log);
-        log::hold_back(&loaded.config.log);
-        let options = RunOptions {
-            exit_with_parent: self.exit_with_parent,
-            no_init: self.no_init,
-            join,
-            config_source,
-            systemd: Arc::new(SystemdNotifier::from_environment()),
-            log: log::control().map(|control| control as Arc<dyn LogControl>),
-            on_started: Some(greeter(loaded.config.clone())),
-            ..RunOptions::default()
-        };
-        match member::run(&loaded.config, roles, &options)? {
-            Shutdown::Graceful => Ok(Exit::Ok),
-            Shutdown::Forced => Ok(Exit::Failure),
+        let pushed = config_source.pushed();
+        // Of another process that has this data directory, new settings are none of our business: the start says so.
+        let is_taken = member::is_in_use(pushed.directory());
+        let beginning = if is_taken { Ok(Beginning::Usual) } else { pushed.begin() };
+        let beginning = beginning.unwrap_or_else(|error| {
+            output::note(format_args!("warning: {} cannot be changed: {error}", pushed.file().display()));
+            Beginning::Usual
+        });
+        let outcome = start(config_source, roles, (self.exit_with_parent, self.no_init, join), beginning);
+        match outcome {
+            Ok(Shutdown::Graceful) => Ok(Exit::Ok),
+            Ok(Shutdown::Forced) => Ok(Exit::Failure),
+            Ok(Shutdown::Restart) => Err(start_again()),
+            Err(failure) if !is_taken && pushed.is_on_trial() && pushed.take_back().is_ok() => {
+                failure.print();
+                output::note("it starts again with the settings that it had before");
+                Err(start_again())
+            }
+            Err(failure) => Err(failure),
         }
     }
+}
+
+/// Runs a member until it ends.
+fn start(
+    config_source: ConfigSource,
+    roles: Roles,
+    (exit_with_parent, no_init, join): (bool, bool, Option<Token>),
+    beginning: Beginning,
+) -> Result<Shutdown, Failure> {
+    let loaded = config_source.load()?;
+    loaded.check_paths()?;
+    log::start(&loaded.config.log);
+    log::hold_back(&loaded.config.log);
+    match beginning {
+        Beginning::Usual => {}
+        Beginning::OnTrial => tracing::info!("new settings are on trial"),
+        Beginning::TakenBack => {
+            tracing::error!("the last start, with new settings, did not end well: the old ones are back");
+        }
+    }
+    let options = RunOptions {
+        exit_with_parent,
+        no_init,
+        join,
+        config_source,
+        systemd: Arc::new(SystemdNotifier::from_environment()),
+        log: log::control().map(|control| control as Arc<dyn LogControl>),
+        on_started: Some(greeter(loaded.config.clone())),
+        ..RunOptions::default()
+    };
+    Ok(member::run(&loaded.config, roles, &options)?)
+}
+
+/// Puts a new process in the place of this one, with the same command line. Returns only if that fails.
+fn start_again() -> Failure {
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_else(|| "lineside".into());
+    // Where an update has removed the file, what runs is still there by this link.
+    let program = std::env::current_exe().ok().filter(|program| program.exists());
+    let program = program.unwrap_or_else(|| "/proc/self/exe".into());
+    let error = Command::new(program).arg0(name).args(arguments).exec();
+    Failure::new(Exit::Failure, "the member cannot start again", error, "start it by hand")
 }
 
 /// Tells the person at the terminal what to do next.

@@ -18,6 +18,7 @@ pub(crate) mod members;
 pub(crate) mod models;
 mod passphrase;
 pub(crate) mod ping;
+pub(crate) mod rollout;
 pub(crate) mod run;
 pub(crate) mod runtime;
 pub(crate) mod status;

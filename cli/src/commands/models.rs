@@ -2,7 +2,10 @@
 
 mod change;
 mod check;
+mod copies;
 mod list;
+mod push;
+mod sign;
 
 use clap::{Args, Subcommand};
 use lineside_client::Roster;
@@ -39,6 +42,18 @@ enum Action {
     Load(change::ChangeArgs),
     /// Unload a model; its files stay
     Unload(change::ChangeArgs),
+    /// Bring a model into the cluster: one member gets it, and the others copy it from there
+    Push(push::PushArgs),
+    /// Write a model of the cluster to this machine
+    Pull(push::PullArgs),
+    /// Remove a model from the cluster
+    Rm(push::VersionArgs),
+    /// Bring back a model that was removed
+    Restore(push::VersionArgs),
+    /// Sign a model with the authority's key, for nodes that serve only signed ones (node.signed_only)
+    Sign(sign::SignArgs),
+    /// Show which member has which version, and what is being copied
+    Copies(copies::CopiesArgs),
     /// Look at a model repository, without a cluster: what would serve from it, with what, and why the rest would not
     Check(check::CheckArgs),
     /// Show a model's settings file with every key, its default and what it means
@@ -61,6 +76,12 @@ impl ModelsArgs {
             }
             Some(Action::Load(args)) => change::change(method::MODELS_LOAD, args),
             Some(Action::Unload(args)) => change::change(method::MODELS_UNLOAD, args),
+            Some(Action::Push(args)) => args.run(),
+            Some(Action::Sign(args)) => args.run(),
+            Some(Action::Pull(args)) => args.run(),
+            Some(Action::Rm(args)) => args.remove(false),
+            Some(Action::Restore(args)) => args.remove(true),
+            Some(Action::Copies(args)) => args.run(),
             Some(Action::Check(args)) => args.run(),
             Some(Action::Settings) => {
                 output::data(lineside_node::sample_settings())?;
@@ -80,6 +101,7 @@ fn meant(word: &str) -> Option<String> {
 fn list(name: Option<ModelName>, verbose: bool, connect: ConnectArgs, output: Format) -> Outcome {
     connect.run(async move |client| {
         let list = members(client).await?;
+        let placement = name.as_ref().map(|name| copies::placement(&list.members, name)).unwrap_or_default();
         let mut models = list::models_of(&Roster::new(list));
         if let Some(name) = &name {
             models.retain(|model| model.is_called(name));
@@ -93,7 +115,7 @@ fn list(name: Option<ModelName>, verbose: bool, connect: ConnectArgs, output: Fo
             Format::Table if models.is_empty() => {
                 output::note("the cluster has no models: put them in a node's model repository");
             }
-            Format::Table if verbose || name.is_some() => output::data(list::full(&models))?,
+            Format::Table if verbose || name.is_some() => output::data(list::full(&models) + &placement)?,
             Format::Table => output::data(list::table(&models))?,
         }
         Ok(Exit::Ok)

@@ -11,7 +11,7 @@ use std::{
 
 use clap::Args;
 use lineside_client::{Roster, Standing};
-use lineside_wire::{ClusterStatus, MemberRow, MembersResult, ModelInfo, ModelState};
+use lineside_wire::{ClusterStatus, MemberRow, MembersResult, ModelInfo, ModelState, Role};
 use serde::Serialize;
 
 use super::{
@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     exit::{Exit, Outcome},
-    output::{self, Format, FormatArgs, ago},
+    output::{self, Format, FormatArgs, ago, first},
 };
 
 /// `lineside status`.
@@ -103,6 +103,7 @@ impl Status {
                 .map(nowhere)
                 .chain(rows.iter().filter_map(|row| cordon(rows, row)))
                 .chain(roster.models().iter().filter_map(killer))
+                .chain(unshared(rows))
                 .collect(),
         }
     }
@@ -158,6 +159,21 @@ fn cordon(rows: &[MemberRow], row: &MemberRow) -> Option<String> {
     Some(format!("{name} is cordoned: it takes no new work until `lineside undrain {name}`"))
 }
 
+/// Nodes that keep their models to themselves, where there is another one that could have them.
+fn unshared(rows: &[MemberRow]) -> Option<String> {
+    let is_node =
+        |row: &&MemberRow| row.state == "alive" && row.role == Some(Role::Node) && row.member.is_some();
+    let nodes: Vec<_> = rows.iter().filter(is_node).collect();
+    let keeps = |row: &&&MemberRow| row.member.as_ref().is_some_and(|member| member.shared.is_none());
+    let names: Vec<_> = nodes.iter().filter(keeps).map(|row| label(rows, row)).collect();
+    (nodes.len() > 1 && !names.is_empty()).then(|| {
+        format!(
+            "{} copies no models from the others, nor they from it: node.share = true there changes that",
+            first(&names)
+        )
+    })
+}
+
 /// That a model serves nowhere.
 fn nowhere(model: &ModelInfo) -> String {
     let reason = model.reason.as_deref().unwrap_or(model.state.as_str());
@@ -200,6 +216,8 @@ fn not_served(roster: &Roster, row: &MemberRow) -> Vec<String> {
         let version = own.version;
         let state = own.state.as_str();
         match (own.state, &own.reason) {
+            // By order, too.
+            (_, Some(reason)) if lineside_member::is_by_removal(reason) => None,
             // It serves as it should, elsewhere.
             (ModelState::Ready, _)
                 if own.engine.as_ref().is_some_and(|engine| engine.isolation.is_some()) =>

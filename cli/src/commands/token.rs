@@ -128,7 +128,7 @@ impl CreateArgs {
         let token = token.map_err(|error| unusable_authority(what, &error))?.at(addresses);
         let created = NewToken {
             id: token.id().to_string(),
-            line: line(self.role, &token),
+            line: member::join_line(self.role, &token),
             token: token.to_string(),
             expires: seconds(ca.now + lifetime),
             role: self.role,
@@ -157,15 +157,6 @@ impl NewToken {
             );
         }
         text
-    }
-}
-
-/// The command that a token is pasted as.
-fn line(role: Role, token: &Token) -> String {
-    match role {
-        Role::Node => format!("lineside up --join {token}"),
-        Role::Gateway => format!("lineside gateway --join {token}"),
-        Role::Client | Role::Admin => format!("lineside certs join {token} --out DIR"),
     }
 }
 

@@ -5,6 +5,7 @@ mod report;
 use std::{path::PathBuf, time::Duration};
 
 use clap::{ArgAction, Args};
+use lineside_jobs::find_server_program;
 use lineside_lab::torture::{self, Options};
 
 use crate::{
@@ -53,7 +54,8 @@ const ENDS: &str = "\
 Starts four nodes and two gateways on this machine, each behind a network that can be spoilt, sends them requests by \
 HTTP, JSON-RPC and QUIC, and breaks up to two things at a time: members are killed, stopped, restarted, cordoned; links \
 are cut, lossy, slow, or pass one way only; load triples; callers hang up. Two nodes and a gateway always stay whole. \
-Every answer is checked.
+Meanwhile a language model writes texts, jobs are copied to three of the nodes, and versions of a model are pushed and \
+removed. Every answer is checked.
 
 The report goes to stdout, progress to stderr. Exit code 1 if a request was lost, ran twice, had a wrong answer, or \
 ended with an error that must not be. The schedule is the seed's; how the processes' own times fall is not.";
@@ -63,7 +65,13 @@ pub(crate) fn run(args: TortureArgs) -> Outcome {
     let TortureArgs { minutes, seconds, seed, rate, onnxruntime, keep, json } = args;
     let length = Duration::from_secs(seconds.unwrap_or_else(|| u64::from(minutes) * 60));
     let mut progress = Progress::start(false);
-    let programs = lab::programs(onnxruntime.as_deref(), &mut progress)?;
+    let mut programs = lab::programs(onnxruntime.as_deref(), &mut progress)?;
+    match find_server_program(None) {
+        Ok(server) => programs.nats_server = Some(server),
+        Err(error) => {
+            progress.stage(format_args!("jobs are not copied to other machines: {error} ({})", error.why()));
+        }
+    }
     let report = torture::run(&Options { length, seed, rate, keep }, programs, progress)?;
     if json {
         output::json(&report::json(&report))?;

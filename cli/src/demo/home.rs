@@ -18,6 +18,8 @@ pub(super) const PLAN: Plan = Plan {
         Member::gateway(GATEWAY),
     ],
     models: &samples::MODELS,
+    shares: false,
+    engine: &[],
 };
 
 #[cfg(test)]
@@ -29,7 +31,11 @@ mod tests {
 
     #[test]
     fn the_members_are_started_with_flags_that_the_command_line_knows() {
-        let programs = Programs { lineside: "lineside".into(), onnxruntime: "/lib/libonnxruntime.so".into() };
+        let programs = Programs {
+            lineside: "lineside".into(),
+            onnxruntime: "/lib/libonnxruntime.so".into(),
+            nats_server: None,
+        };
         let cluster = LocalCluster::new(Home::make(PLAN).unwrap(), programs);
         let somewhere = std::net::SocketAddr::from(([127, 0, 0, 1], 8080));
         for name in NODES.into_iter().chain([GATEWAY]) {

@@ -177,7 +177,7 @@ async fn report(
     let until = Instant::now() + SETTLED_WITHIN;
     let members = loop {
         match cluster.members_list().await {
-            Some(list) if serving(&list, PLAN.models.len()) == NODES.len() || until <= Instant::now() => {
+            Some(list) if serving(&list, PLAN.models) == NODES.len() || until <= Instant::now() => {
                 break list;
             }
             None if until <= Instant::now() => {

@@ -272,7 +272,7 @@ impl fmt::Display for Places {
         let access = format!("--identity {client} --connect {gateway}");
         let body = r#"{"inputs":[{"name":"a","datatype":"FP32","shape":[2],"data":[1,2]},{"name":"b","datatype":"FP32","shape":[2],"data":[3,4]}]}"#;
         writeln!(f, "{head}")?;
-        writeln!(f, "  http://{http}/ in a browser tells how to use it")?;
+        writeln!(f, "  http://{http}/ in a browser shows machines, models and requests")?;
         writeln!(f, "  curl http://{http}/v2/models/add/infer -d '{body}'")?;
         writeln!(f, "  {program} members {access}")?;
         writeln!(f, "  {program} models {access}")?;

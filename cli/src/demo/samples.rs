@@ -18,16 +18,19 @@ pub(super) const MODELS: [Model; 3] = [
         name: SURFACE,
         onnx: include_bytes!("../../../models/repository/surface-defects/1/model.onnx"),
         settings: None,
+        files: &[],
     },
     Model {
         name: VIBRATION,
         onnx: include_bytes!("../../../models/repository/vibration-anomaly/1/model.onnx"),
         settings: None,
+        files: &[],
     },
     Model {
         name: "add",
         onnx: include_bytes!("../../../models/repository/add/1/model.onnx"),
         settings: None,
+        files: &[],
     },
 ];
 

@@ -77,6 +77,7 @@ fn gives_the_answers_below_its_blocks(document: &str, answers_min: usize) {
 fn documents_fit_a_window_of_120_columns() {
     let docs = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs"));
     let mut files: Vec<_> = fs::read_dir(docs).expect("docs").flatten().map(|entry| entry.path()).collect();
+    files.retain(|file| file.extension().is_some_and(|ending| ending == "md"));
     files.extend(["README.md", "CHANGELOG.md"].map(|name| docs.join("..").join(name)));
     // The specification has long fields in tables and examples.
     for file in files.iter().filter(|file| !file.ends_with("PROTOCOL.md")) {

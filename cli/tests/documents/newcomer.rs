@@ -28,6 +28,8 @@ pub(crate) struct Newcomer {
 
 impl Newcomer {
     pub(crate) fn new() -> Self {
+        // As README's first command does, which the documents take for granted.
+        lineside_node::runtime::ensure(None, &mut |_| {}).expect("ONNX Runtime can be installed");
         let home = tempfile::tempdir().expect("a home");
         let udp = || {
             UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a free port").port()

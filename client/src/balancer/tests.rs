@@ -348,6 +348,25 @@ fn unknown_models_are_told_from_models_that_cannot_serve_now() {
 }
 
 #[test]
+fn a_text_with_a_schema_goes_only_to_nodes_that_keep_to_it() {
+    let mut floor = Floor::with(["press", "weld"]);
+    let lease = |floor: &Floor, tried: &[NodeId]| {
+        let lease = floor.balancer.lease(Wanted::ModelWithSchema(&add(), None), tried, floor.now);
+        lease.map(|lease| name(&lease))
+    };
+    let reason = "press is of a release that keeps no text to a schema, weld is of a release that keeps no text to a schema";
+    assert_eq!(lease(&floor, &[]), Err(NoLease::NotServing { reason: reason.to_owned() }));
+    floor.change("weld", |node| {
+        let Serves::Models(models) = &mut node.serves else { unreachable!() };
+        models[0].keeps_schemas = true;
+    });
+    assert_eq!([lease(&floor, &[]), lease(&floor, &[])], [Ok("weld".into()), Ok("weld".into())]);
+    assert!(floor.balancer.passes_over_schemas(id("press"), &add(), None));
+    assert!(!floor.balancer.passes_over_schemas(id("weld"), &add(), None));
+    assert_eq!(lease(&floor, &[id("weld")]), Err(NoLease::Exhausted));
+}
+
+#[test]
 fn a_node_that_loads_on_demand_is_asked_where_nobody_else_has_room() {
     let mut floor = Floor::with(["press", "weld"]);
     floor.change("weld", |node| {

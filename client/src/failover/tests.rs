@@ -155,6 +155,21 @@ fn tries_that_ran_nothing_leave_room_for_the_one_repeat() {
 }
 
 #[test]
+fn a_text_that_has_begun_asks_full_nodes_again_and_those_that_wrote_it_count() {
+    let mut history = pure();
+    fail(&mut history, lost());
+    fail(&mut history, fault(FaultCode::Busy));
+    fail(&mut history, fault(FaultCode::Busy));
+    assert!(history.is_spent());
+    assert!(history.ask_all_again());
+    assert!(!history.is_spent() && history.tried().is_empty() && !history.met_full());
+    assert_eq!(history.tries(), 1);
+    let mut once = History::new(&CallContext::default(), NonZeroU8::MIN);
+    fail(&mut once, lost());
+    assert!(!once.ask_all_again(), "the setting allows no second node");
+}
+
+#[test]
 fn the_setting_bounds_all_tries_and_two_may_have_run() {
     for (attempts_max, runs) in [(1, 1), (2, 2), (3, 2), (16, 2)] {
         let attempts_max = NonZeroU8::new(attempts_max).unwrap();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
-use lineside_wire::{CallContext, Fault, NodeId, decode_part};
+use lineside_wire::{CallContext, Fault, NodeId, decode_part, method};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, timeout_at};
 
@@ -93,6 +93,8 @@ impl<T: Transport> Pool<T> {
             let answer = self.ask_at(destination(&lease), method, params, until).await;
             self.report(lease, Outcome::of_question(&answer));
             match answer {
+                // It may be taken there, and another gateway would take it again.
+                Err(late @ AskError::Late { .. }) if method == method::JOBS_SUBMIT => return Err(late),
                 Err(
                     late_or_broken @ (AskError::Late { .. }
                     | AskError::Broken { .. }
@@ -129,6 +131,10 @@ impl<T: Transport> Pool<T> {
             Err(_) => Err(AskError::Late { within }),
             Ok(Ok(reply)) => decode_part(&reply.result)
                 .map_err(|fault| AskError::Broken { node, reason: format!("{node}: {fault}") }),
+            // Sent, and whether it was taken nobody can say.
+            Ok(Err(CallFailure::Lost { sent: true, .. })) if method == method::JOBS_SUBMIT => {
+                Err(AskError::Late { within })
+            }
             Ok(Err(failure)) => Err(failure.into()),
         }
     }

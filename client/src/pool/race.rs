@@ -289,6 +289,7 @@ impl<'a, T: Transport> Race<'a, T> {
         };
         debug!(model = %self.call.params.model, attempt = self.history.tries(), %failure, "a try failed");
         self.too_long = TooLong::default();
+        let died = matches!(failure, CallFailure::Lost { died: true, .. });
         let left = self.call.deadline.saturating_duration_since(Instant::now());
         let chance = self.pool.balancer.chance();
         let (outcome, next) = self.history.failed(failure, !field.is_empty(), left, chance);
@@ -307,11 +308,11 @@ impl<'a, T: Transport> Race<'a, T> {
                 }
                 self.due(field)
             }
-            Next::Again { .. } if !self.may_repeat(Why::Repeat) => self.give_up(),
+            Next::Again { .. } if !self.may_repeat(Why::Repeat, died) => self.give_up(),
             Next::Again { backoff } => Step::After(backoff),
             // A peer first: where there is no other, no repeat is spent.
             Next::SecondOpinion => match self.next_lease(Why::Opinion) {
-                Step::Begin(..) if !self.may_repeat(Why::Opinion) => self.give_up(),
+                Step::Begin(..) if !self.may_repeat(Why::Opinion, false) => self.give_up(),
                 step => step,
             },
         }
@@ -400,7 +401,7 @@ impl<'a, T: Transport> Race<'a, T> {
                 self.leave(field);
                 return Step::Begin(lease, why);
             }
-            Ok(lease) if self.is_allowed(why) => return Step::Begin(lease, why),
+            Ok(lease) if self.is_allowed(why, false) => return Step::Begin(lease, why),
             Ok(_) if !self.is_denied => {
                 self.is_denied = true;
                 self.pool.budget.counters().refused.add();
@@ -425,17 +426,18 @@ impl<'a, T: Transport> Race<'a, T> {
         }
     }
 
-    /// Whether a try may begin of what may have run, or runs.
-    fn is_allowed(&self, why: Why) -> bool {
+    /// Whether a try may begin of what may have run, or runs. Where the process that ran it has died, that work is lost, and
+    /// once more is no more for a full cluster than it had to do before.
+    fn is_allowed(&self, why: Why, died: bool) -> bool {
         let now = Instant::now().into_std();
         let budget = &self.pool.budget;
-        !self.pool.balancer.is_overloaded(self.wanted(), now)
+        (died || !self.pool.balancer.is_overloaded(self.wanted(), now))
             && if why == Why::Hedge { budget.hedge(now) } else { budget.repeat(now) }
     }
 
     /// The same, and counts where it may not.
-    fn may_repeat(&self, why: Why) -> bool {
-        let allowed = self.is_allowed(why);
+    fn may_repeat(&self, why: Why, died: bool) -> bool {
+        let allowed = self.is_allowed(why, died);
         if !allowed {
             self.pool.budget.counters().refused.add();
         }

@@ -35,6 +35,8 @@ enum Manner {
     Fails(FaultCode),
     /// The connection breaks after this time.
     Breaks(Duration),
+    /// Its process ends after this time.
+    Dies(Duration),
     /// Cannot be reached.
     Away,
     /// Says that it has no state of the call's session.
@@ -120,6 +122,10 @@ impl Transport for Arc<Network> {
             Manner::Breaks(time) => {
                 sleep(time).await;
                 Err(CallFailure::Lost { node, sent: true, died: false, reason: "idle".to_owned() })
+            }
+            Manner::Dies(time) => {
+                sleep(time).await;
+                Err(CallFailure::Lost { node, sent: true, died: true, reason: "nobody listens".to_owned() })
             }
             Manner::Away => {
                 let address = to.address;

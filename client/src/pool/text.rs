@@ -1,15 +1,23 @@
-//! Texts: a call that is tried until its first token is there, and then belongs to its node.
+//! Texts: a call that is tried until its first token is there, and again from where it is when its node is lost.
+//!
+//! ```text
+//!   prompt ─> press: a b c ✕   prompt, a b c ─> weld: d e f end
+//! ```
 //!
 //! What decides is the same as for every call ([`History`]), but for two things. A text is never asked for twice at one
 //! time: it is long, and two nodes would write it. And nodes are compared by their time for a token, not for a text.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use futures_util::{StreamExt as _, stream, stream::BoxStream};
 use lineside_mesh::{CallFailure, Item, Mesh, Outbound};
 use lineside_wire::{
-    CallContext, Executed, GeneratedItem, InferParams, NodeId, Parameters, PayloadBuilder, decode_part,
-    method,
+    BEGUN_TOKENS_MAX, CallContext, Executed, Fault, FaultCode, GenerateParams, GeneratedItem, InferParams,
+    NodeId, Parameters, PayloadBuilder, TextBegun, decode_part, method,
 };
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::debug;
@@ -24,32 +32,96 @@ use crate::{
     text::{TextCall, TextStream},
 };
 
+/// Tokens behind which a text that breaks off counts as a new call: what ends its nodes ends them sooner.
+const PROGRESS: usize = 64;
+
+/// How often a text goes on elsewhere: if it is what ends its nodes, it ends no more than these and the first.
+const BREAKS_MAX: u32 = 3;
+
+/// Pause before a text that broke off asks the nodes again that had no room for it.
+const ASK_AGAIN: Duration = Duration::from_millis(250);
+
 impl Pool<Mesh> {
-    /// Begins a text, on as many peers as it takes until one gives the first token.
+    /// Begins a text, on as many peers as it takes until one gives the first token. When its peer is lost, another one with
+    /// the same files goes on behind the last token.
     ///
     /// Dropping the future, or the stream, ends the text.
     ///
     /// # Errors
     /// No peer gave a token in time; the error says why.
-    pub async fn generate(&self, call: TextCall) -> Result<TextStream, CallError> {
+    pub async fn generate(&self, mut call: TextCall) -> Result<TextStream, CallError> {
         self.budget.called(Instant::now().into_std());
+        // Whoever goes on with the text draws the same tokens, and tells the model the same date.
+        call.params.seed.get_or_insert_with(rand::random);
+        call.params.asked_at.get_or_insert_with(unix_seconds);
         let mut history = History::new(&call.context, self.tries.attempts_max);
-        let deadline = Instant::now() + call.patience;
+        let (first, rest) = self.next_token(&call, None, &mut history).await?;
+        let (node, attempts) = (rest.node, rest.attempts);
+        // Such a node writes calls of tools as text, and so does whoever goes on: the caller would get half a call twice.
+        let GenerateParams { model, version, tool_calls, .. } = &mut call.params;
+        *tool_calls = *tool_calls && !self.balancer.passes_over_schemas(node, model, *version);
+        let text = Text { pool: self.clone(), call, history, rest, since_break: 0, breaks: 0 };
+        let (first, text) = text.pass(first);
+        let items = stream::once(async move { Ok((node, first)) }).chain(stream::unfold(text, Text::next));
+        Ok(TextStream::new(node, attempts, items))
+    }
+
+    /// Tries peers until one gives the next token of a text.
+    async fn next_token(
+        &self,
+        call: &TextCall,
+        failed: Option<(Lease, CallFailure)>,
+        history: &mut History,
+    ) -> Result<(GeneratedItem, Rest), CallError> {
+        let mut accused = Vec::new();
+        let next = self.try_peers(call, failed, history, &mut accused).await;
+        for lease in accused {
+            // Where another peer's model works, it was not the text.
+            if next.is_ok() {
+                self.budget.counters().overruled.add();
+            }
+            self.report(lease, if next.is_ok() { Outcome::Erred } else { Outcome::Heard });
+        }
+        next
+    }
+
+    /// The same; `accused` are the peers whose model failed on the text.
+    async fn try_peers(
+        &self,
+        call: &TextCall,
+        mut failed: Option<(Lease, CallFailure)>,
+        history: &mut History,
+        accused: &mut Vec<Lease>,
+    ) -> Result<(GeneratedItem, Rest), CallError> {
+        let deadline = Instant::now() + call.first_patience();
         let mut why = Why::First;
         loop {
+            if let Some(failed) = failed.take() {
+                why = self.after(call, failed, (history, accused), deadline).await?;
+            }
             let now = Instant::now();
             if deadline <= now {
                 return Err(history.late(Executed::No));
             }
-            let leased = self.lease_for_text(&call, &history, why == Why::Repeat, now);
-            let lease = leased.map_err(|no_lease| history.clone().without_peer(&wanted(&call), no_lease))?;
-            self.budget.counters().tried(why);
-            let failure = match self.begin(&call, lease, &mut history, deadline).await {
-                Begun::Text(text) => return Ok(text),
-                Begun::Late => return Err(history.late(Executed::Maybe)),
-                Begun::Failed(lease, failure) => (lease, failure),
+            let lease = match self.lease_for_text(call, history, why == Why::Repeat, now) {
+                Ok(lease) => lease,
+                // Its caller has the beginning: it waits for room, where a new text is refused.
+                Err(NoLease::Exhausted)
+                    if call.params.begun.is_some()
+                        && now + ASK_AGAIN < deadline
+                        && history.ask_all_again() =>
+                {
+                    sleep(ASK_AGAIN).await;
+                    continue;
+                }
+                Err(no_lease) => return Err(history.clone().without_peer(&wanted(call), no_lease)),
             };
-            why = self.after(&call, failure, &mut history, deadline).await?;
+            self.budget.counters().tried(why);
+            match self.begin(call, lease, history, deadline).await {
+                Begun::Text(first, rest) => return Ok((first, *rest)),
+                Begun::Late => return Err(history.late(Executed::Maybe)),
+                Begun::Failed(lease, failure) => failed = Some((lease, failure)),
+            }
         }
     }
 
@@ -64,7 +136,7 @@ impl Pool<Mesh> {
         if history.is_spent() {
             return Err(NoLease::Exhausted);
         }
-        let wanted = Wanted::Model(&call.params.model, call.params.version);
+        let wanted = wanted_model(call);
         let now = now.into_std();
         let tried = history.tried();
         if let Some((node, calls_max)) = call.known_at.filter(|(node, _)| !tried.contains(node))
@@ -85,12 +157,18 @@ impl Pool<Mesh> {
     async fn begin(&self, call: &TextCall, lease: Lease, history: &mut History, deadline: Instant) -> Begun {
         let to = destination(&lease);
         let attempt = history.begin(to.node);
+        let (params, prompt) = call.params.to_send(&call.prompt);
+        let is_long = params.begun.as_ref().is_some_and(|begun| 0 < begun.tokens_behind);
         let mut payload = PayloadBuilder::new();
-        payload.push(call.prompt.clone());
+        payload.push(prompt);
         let outbound = Outbound {
             method: method::GENERATE_TEXT,
-            context: CallContext { timeout_us: Some(micros(call.patience)), attempt, ..call.context.clone() },
-            params: call.params.clone(),
+            context: CallContext {
+                timeout_us: Some(micros(call.first_patience())),
+                attempt,
+                ..call.context.clone()
+            },
+            params,
             payload,
         };
         let mut items = self.transport.call_streaming(to, outbound).boxed();
@@ -102,10 +180,12 @@ impl Pool<Mesh> {
                 return Begun::Late;
             }
         };
+        let wanted = call.params.begun.as_ref().map(|begun| &begun.files);
         match first {
-            Ok(first) => {
+            Ok(first) if wanted.is_none() || wanted == first.files.as_ref() => {
                 let rest = Rest {
                     items,
+                    node: to.node,
                     lease: Some(lease),
                     balancer: Arc::clone(&self.balancer),
                     patience: call.patience,
@@ -113,12 +193,17 @@ impl Pool<Mesh> {
                     tokens: 0,
                     attempts: history.tries(),
                 };
-                let is_end = first.end.is_some();
-                let rest = stream::unfold((!is_end).then_some(rest), Rest::next);
-                let items = stream::once(async move { Ok(first) }).chain(rest);
-                Begun::Text(TextStream::new(to.node, history.tries(), items))
+                Begun::Text(first, Box::new(rest))
             }
-            Err(failure) => Begun::Failed(lease, *failure),
+            // One from before texts could go on: it began anew.
+            Ok(_) => Begun::Failed(lease, does_not_go_on(to.node)),
+            Err(failure) => match *failure {
+                // One from before long texts could: it takes their tokens for a part of the prompt.
+                CallFailure::Fault { fault, .. } if is_long && fault.code == FaultCode::InvalidParams => {
+                    Begun::Failed(lease, does_not_go_on(to.node))
+                }
+                failure => Begun::Failed(lease, failure),
+            },
         }
     }
 
@@ -127,13 +212,17 @@ impl Pool<Mesh> {
         &self,
         call: &TextCall,
         (lease, failure): (Lease, CallFailure),
-        history: &mut History,
+        (history, accused): (&mut History, &mut Vec<Lease>),
         deadline: Instant,
     ) -> Result<Why, CallError> {
         debug!(model = %call.params.model, attempt = history.tries(), %failure, "a text did not begin");
         let left = deadline.saturating_duration_since(Instant::now());
+        let died = matches!(failure, CallFailure::Lost { died: true, .. });
         let (outcome, next) = history.failed(failure, false, left, self.balancer.chance());
-        self.report(lease, outcome);
+        match outcome {
+            Outcome::Erred => accused.push(lease),
+            outcome => self.report(lease, outcome),
+        }
         let (why, pause) = match next {
             Next::GiveUp(error) => return Err(error),
             Next::Elsewhere => return Ok(Why::Moved),
@@ -142,8 +231,12 @@ impl Pool<Mesh> {
             Next::SecondOpinion | Next::Wait => (Why::Opinion, Duration::ZERO),
         };
         let now = Instant::now().into_std();
-        let wanted_model = Wanted::Model(&call.params.model, call.params.version);
-        if self.balancer.is_overloaded(wanted_model, now) || !self.budget.repeat(now) {
+        let wanted_model = wanted_model(call);
+        // What goes on behind its last token is not written twice: it is no load beside that of new texts. Nor is what a dead
+        // process wrote.
+        let has_room = || died || !self.balancer.is_overloaded(wanted_model, now);
+        let may_repeat = || has_room() && self.budget.repeat(now);
+        if call.params.begun.is_none() && !may_repeat() {
             self.budget.counters().refused.add();
             return Err(history.clone().give_up(&wanted(call)));
         }
@@ -152,16 +245,99 @@ impl Pool<Mesh> {
     }
 }
 
+fn does_not_go_on(node: NodeId) -> CallFailure {
+    let text = "it does not go on with texts that another node has begun, or not with such long ones";
+    let fault = Fault::new(FaultCode::ModelUnavailable, text);
+    CallFailure::Fault { node, fault, report: None }
+}
+
 /// How a try began.
 enum Begun {
-    Text(TextStream),
+    /// With the next token; the rest is still to come.
+    Text(GeneratedItem, Box<Rest>),
     Failed(Lease, CallFailure),
     Late,
 }
 
-/// The text behind its first token.
+/// A text on its way, whoever writes it.
+struct Text {
+    pool: Pool<Mesh>,
+    /// Knows what was written: who goes on with the text gets the same call.
+    call: TextCall,
+    history: History,
+    rest: Rest,
+    /// Tokens since it went on elsewhere.
+    since_break: usize,
+    breaks: u32,
+}
+
+impl Text {
+    /// The next item, and what comes behind it.
+    async fn next(text: Option<Self>) -> Option<(Result<(NodeId, GeneratedItem), CallError>, Option<Self>)> {
+        let mut text = text?;
+        let item = match text.rest.next().await {
+            Ok(item) => Ok(item),
+            Err(Broken::Late) => {
+                let attempts = text.history.tries();
+                Err(CallError::Late { attempts, executed: Executed::Yes })
+            }
+            Err(Broken::Off(lease, failure)) => text.go_on(lease, *failure).await,
+        };
+        match item {
+            Ok(item) => {
+                let node = text.rest.node;
+                let (item, text) = text.pass(item);
+                Some((Ok((node, item)), text))
+            }
+            Err(error) => Some((Err(error), None)),
+        }
+    }
+
+    /// Has another peer write what comes next.
+    async fn go_on(&mut self, lease: Lease, failure: CallFailure) -> Result<GeneratedItem, CallError> {
+        let fits =
+            self.call.params.begun.as_ref().is_some_and(|begun| begun.tokens.len() <= BEGUN_TOKENS_MAX);
+        if !fits || self.breaks == BREAKS_MAX {
+            let is_answer = matches!(failure, CallFailure::Fault { .. });
+            self.pool.report(lease, if is_answer { Outcome::Heard } else { Outcome::Failed });
+            return Err(error_of(failure, self.history.tries()));
+        }
+        debug!(model = %self.call.params.model, %failure, "a text broke off, and is to go on elsewhere");
+        if PROGRESS <= self.since_break {
+            self.history = History::new(&self.call.context, self.pool.tries.attempts_max);
+            self.history.begin(self.rest.node);
+        }
+        self.breaks += 1;
+        self.since_break = 0;
+        let failed = Some((lease, failure));
+        let (item, rest) = self.pool.next_token(&self.call, failed, &mut self.history).await?;
+        self.rest = rest;
+        Ok(item)
+    }
+
+    /// Notes an item before its caller has it, and gives what comes behind it.
+    fn pass(mut self, item: GeneratedItem) -> (GeneratedItem, Option<Self>) {
+        if item.end.is_some() {
+            return (item, None);
+        }
+        let begun = &mut self.call.params.begun;
+        if let (None, Some(files)) = (&begun, &item.files) {
+            *begun = Some(Box::new(TextBegun { files: files.clone(), ..TextBegun::default() }));
+        }
+        // One more than fits says that they do not; the others behind it would only take memory.
+        if let Some(begun) = begun.as_mut().filter(|begun| begun.tokens.len() <= BEGUN_TOKENS_MAX) {
+            begun.tokens.extend(item.token);
+            begun.text_bytes += item.text.len() as u64;
+        }
+        self.since_break += 1;
+        (item, Some(self))
+    }
+}
+
+/// The text behind its first token, as far as one peer writes it.
 struct Rest {
     items: BoxStream<'static, Result<Item, CallFailure>>,
+    node: NodeId,
     /// Gone with the last report.
     lease: Option<Lease>,
     balancer: Arc<Balancer>,
@@ -171,36 +347,33 @@ struct Rest {
     attempts: u8,
 }
 
+/// Why a peer writes no more.
+enum Broken {
+    Late,
+    Off(Lease, Box<CallFailure>),
+}
+
 impl Rest {
-    /// The next item, and what comes behind it.
-    async fn next(rest: Option<Self>) -> Option<(Result<GeneratedItem, CallError>, Option<Self>)> {
-        let mut rest = rest?;
-        let node = rest.lease.as_ref()?.node();
-        let item = match timeout(rest.patience + LAST_WORD, rest.items.next()).await {
-            Ok(item) => read(item, node),
-            Err(_) => {
-                rest.report(Outcome::Late);
-                return Some((
-                    Err(CallError::Late { attempts: rest.attempts, executed: Executed::Yes }),
-                    None,
-                ));
-            }
+    async fn next(&mut self) -> Result<GeneratedItem, Broken> {
+        let Ok(item) = timeout(self.patience + LAST_WORD, self.items.next()).await else {
+            self.report(Outcome::Late);
+            return Err(Broken::Late);
         };
-        match item {
+        match read(item, self.node) {
             Ok(item) if item.end.is_some() => {
-                let took = rest.begun.elapsed() / rest.tokens.max(1);
-                rest.report(Outcome::Answered { load: None, took });
-                Some((Ok(item), None))
+                let took = self.begun.elapsed() / self.tokens.max(1);
+                self.report(Outcome::Answered { load: None, took });
+                Ok(item)
             }
             Ok(item) => {
-                rest.tokens = rest.tokens.saturating_add(1);
-                Some((Ok(item), Some(rest)))
+                self.tokens = self.tokens.saturating_add(1);
+                Ok(item)
             }
-            Err(failure) => {
-                let is_answer = matches!(*failure, CallFailure::Fault { .. });
-                rest.report(if is_answer { Outcome::Heard } else { Outcome::Failed });
-                Some((Err(error_of(*failure, rest.attempts)), None))
-            }
+            Err(failure) => match self.lease.take() {
+                Some(lease) => Err(Broken::Off(lease, failure)),
+                // Nothing is asked for behind the end.
+                None => Err(Broken::Late),
+            },
         }
     }
 
@@ -219,6 +392,17 @@ fn read(item: Option<Result<Item, CallFailure>>, node: NodeId) -> Result<Generat
     decode_part(&item.item).map_err(|fault| invalid(fault.message))
 }
 
+/// What a node must have. One that does not know calls of tools may begin a text with them, but not go on with one: it would
+/// send once more, as text, what its caller has as calls.
+fn wanted_model(call: &TextCall) -> Wanted<'_> {
+    let GenerateParams { model, version, tool_calls, begun, .. } = &call.params;
+    if call.has_schema || (*tool_calls && begun.is_some()) {
+        Wanted::ModelWithSchema(model, *version)
+    } else {
+        Wanted::Model(model, *version)
+    }
+}
+
 /// The model as errors name it.
 fn wanted(call: &TextCall) -> InferParams {
     InferParams {
@@ -230,4 +414,8 @@ fn wanted(call: &TextCall) -> InferParams {
         task: None,
         classification: BTreeMap::new(),
     }
+}
+
+fn unix_seconds() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }

@@ -178,3 +178,22 @@ fn rows_show_what_the_balancer_knows() {
     assert_eq!((&*press.name, press.in_flight, press.p95_us), ("press", 3, Some(7_000)));
     assert_eq!((&*weld.name, weld.calls, weld.p95_us), ("weld", 0, None));
 }
+
+#[test]
+fn a_node_is_ejected_for_as_long_as_it_gets_no_calls() {
+    let roster = roster(vec![row("press", Standing::Alive, Vec::new())]);
+    let press = roster.rows()[0].node;
+    let shown = |ejected_for, in_flight| {
+        let known = PeerStatistics {
+            ejected: Some(EjectionReason::Broken),
+            ejected_for,
+            in_flight,
+            ..PeerStatistics::default()
+        };
+        roster.members(&BTreeMap::from([(press, known)])).members.remove(0).ejected
+    };
+    let broken = Some("broken".to_owned());
+    assert_eq!(shown(Some(Duration::from_secs(2)), 0), broken);
+    assert_eq!(shown(None, 1), broken, "the call that shows whether it is back is under way");
+    assert_eq!(shown(None, 0), None, "the next call goes there");
+}

@@ -199,7 +199,9 @@ fn who_may_change_models_is_a_setting() {
 #[test]
 fn a_certificate_may_over_https_what_the_table_of_roles_lets_it_over_quic() {
     let shared = Shared::new(GatewayConfig::default());
-    for row in crate::rpc::table::TABLE {
+    // What comes by JSON-RPC alone is in no table of roles, or means another machine there.
+    let both = |row: &&crate::rpc::table::Row| row.wires.contains(&crate::rpc::table::Wire::Quic);
+    for row in crate::rpc::table::TABLE.iter().filter(both) {
         for role in Role::ALL {
             let Some(permission) = row.permission else { continue };
             let shown = Origin { certificate: Some(certificate(role)), ..origin() };
@@ -232,8 +234,13 @@ fn every_permission_goes_by_methods_that_a_key_can_be_allowed() {
         Permission::Statistics,
         Permission::Load,
         Permission::Unload,
+        Permission::Push,
         Permission::Cluster,
         Permission::Logging,
+        Permission::Cordon,
+        Permission::Drain,
+        Permission::Invite,
+        Permission::Pictures,
     ];
     let mut methods: Vec<_> = all.iter().flat_map(|one| one.methods()).copied().collect();
     let mut allowed = lineside_certs::API_KEY_METHODS.to_vec();

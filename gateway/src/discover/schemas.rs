@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 /// All of them, by the names that the table of methods uses.
 pub(super) fn all() -> Value {
     let mut all = values();
-    for more in [tensors(), texts(), models(), statistics(), cluster()] {
+    for more in [tensors(), texts(), models(), statistics(), cluster(), gateway()] {
         let (Value::Object(all), Value::Object(more)) = (&mut all, more) else {
             unreachable!("both are objects");
         };
@@ -83,12 +83,24 @@ fn texts() -> Value {
             "content": {"description": "A text, or parts of which each has one."},
         })),
         "ChatMessages": list("ChatMessage"),
+        "ChatTools": {"type": "array", "items": {"type": "object"}, "description": "As OpenAI's clients send them."},
+        "ToolChoice": {"description": "auto, none, required, or a tool as OpenAI's clients name it."},
+        "ResponseFormat": object(&["type"], &json!({
+            "type": {"type": "string", "enum": ["text", "json_object", "json_schema"]},
+            "json_schema": {"type": "object", "description": "Its member schema is a JSON Schema."},
+        })),
+        "TemplateOptions": {"type": "object", "description": "Such as enable_thinking, for models that think."},
+        "ToolCall": object(&["id", "name", "arguments"], &json!({
+            "id": schema("Text"), "name": schema("Text"),
+            "arguments": {"type": "string", "description": "A JSON object, as a text."},
+        })),
         "TextUsage": object(&["prompt_tokens", "cached_tokens", "completion_tokens"], &json!({
             "prompt_tokens": schema("Count"), "cached_tokens": schema("Count"), "completion_tokens": schema("Count"),
         })),
         "GeneratedText": object(&["model", "finish_reason", "usage"], &json!({
             "model": schema("ModelName"), "text": schema("Text"), "usage": schema("TextUsage"),
-            "finish_reason": {"type": "string", "enum": ["stop", "length"]},
+            "tool_calls": list("ToolCall"),
+            "finish_reason": {"type": "string", "enum": ["stop", "length", "tool_calls"]},
             "items": {"$ref": schema("Count")["$ref"], "description": "Of a streamed text, in the place of `text`."},
         })),
     })
@@ -127,11 +139,16 @@ fn models() -> Value {
                 "priority_levels": schema("Count"), "default_priority": schema("Count"),
                 "cache_bytes_max": schema("Count"), "stateful": schema("Flag"), "text": schema("TextModel"),
                 "sequence_idle_us": schema("Count"), "on_demand": schema("Flag"), "warnings": list("Text"),
-                "isolation": schema("Isolation"),
+                "isolation": schema("Isolation"), "rollout": schema("RolloutInfo"),
             }),
         ),
-        "TextModel": object(&["context", "rows", "token_bytes", "chats"], &json!({
+        "TextModel": object(&["context", "rows", "token_bytes", "chats", "keeps_schemas", "calls_tools"], &json!({
             "context": schema("Count"), "rows": schema("Count"), "token_bytes": schema("Count"), "chats": schema("Flag"),
+            "keeps_schemas": schema("Flag"), "calls_tools": schema("Flag"),
+        })),
+        "RolloutInfo": object(&["state", "from", "content"], &json!({
+            "state": {"type": "string", "enum": ["running", "proved", "back"]}, "from": schema("ModelVersion"),
+            "content": schema("Text"), "at_ms": schema("Count"), "reason": schema("Text"),
         })),
         "Isolation": object(&[], &json!({"killed_by": schema("Text"), "hearsay": schema("Flag")})),
         "ModelsResult": object(&["models"], &json!({"models": list("ModelInfo")})),
@@ -206,5 +223,40 @@ fn cluster() -> Value {
             "live": schema("Flag"), "ready": schema("Flag"), "reason": schema("Text"),
         })),
         "Subscription": object(&["subscription"], &json!({"subscription": schema("Text")})),
+    })
+}
+
+fn gateway() -> Value {
+    let counts = || list("Count");
+    json!({
+        "ModelActivity": object(
+            &["name", "calls", "failed", "rate", "calls_now", "failed_now", "p99_us"],
+            &json!({
+                "name": schema("ModelName"), "calls": counts(), "failed": counts(), "rate": schema("Number"),
+                "calls_now": schema("Count"), "failed_now": schema("Count"), "p99_us": schema("Count"),
+                "verdicts": {"type": "object", "additionalProperties": schema("Count")},
+            }),
+        ),
+        "ActivityResult": object(&["models"], &json!({"models": list("ModelActivity"), "jobs": schema("Count")})),
+        "RequestRecord": object(
+            &["number", "id", "at", "route", "attempts", "queue_us", "run_us", "total_us", "status", "kept"],
+            &json!({
+                "number": schema("Count"), "id": schema("Text"), "at": schema("Milliseconds"), "route": schema("Text"), "model": schema("Text"),
+                "node": schema("NodeId"), "attempts": schema("Count"), "queue_us": schema("Count"),
+                "run_us": schema("Count"), "total_us": schema("Count"), "status": schema("Count"),
+                "code": schema("Text"), "message": schema("Text"), "kept": schema("Flag"),
+            }),
+        ),
+        "RequestsResult": object(&["requests", "errors"], &json!({
+            "requests": list("RequestRecord"), "errors": list("RequestRecord"),
+        })),
+        "KeptRequest": object(&["path", "body", "answer"], &json!({
+            "path": schema("Text"), "answer": {"type": "object"},
+            "body": {"type": "string", "description": "The picture as it came, in base64."},
+        })),
+        "Invitation": object(&["line", "id", "expires"], &json!({
+            "line": schema("Text"), "id": schema("Text"), "expires": schema("Count"),
+        })),
+        "Done": {"type": "object"},
     })
 }

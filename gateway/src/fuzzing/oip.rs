@@ -57,7 +57,7 @@ fn looked_at(read: Result<InferRequest, Fault>, binary: usize) {
     split_tensors(inputs.clone(), &payload).expect("shapes and bytes agree");
     echoed(&inputs, &payload, request.id.as_deref(), &request.wants);
     for form in [Form::Json, Form::Binary, Form::Base64] {
-        echoed(&inputs, &payload, None, &Wants { form, by_name: Vec::new() });
+        echoed(&inputs, &payload, None, &Wants { form, ..Wants::default() });
     }
 }
 
@@ -73,7 +73,7 @@ fn echoed(inputs: &[TensorHeader], payload: &Bytes, id: Option<&str>, wants: &Wa
     assert_eq!(answer.is_binary, !answer.binary.is_empty());
     let outputs = serde_json::from_slice::<Answer<'_>>(&answer.json).expect("an answer is JSON").outputs;
     let again = format!("{{\"inputs\":{outputs}}}");
-    let again = oip::parse(again.as_bytes(), answer.binary.concat().into(), name(), None);
+    let again = oip::parse(again.as_bytes(), Bytes::from(answer.binary.concat()), name(), None);
     let again = again.expect("an output can be an input");
     assert_eq!(again.params.inputs, inputs);
     assert_eq!(again.payload.into_chunks().concat(), payload[..]);
@@ -204,8 +204,8 @@ mod tests {
                 tensors.map(|(at, (datatype, dims, random, _))| tensor(at.to_string(), datatype, dims, &random)).collect();
             let (headers, payload) = join_tensors(&tensors);
             let payload: Bytes = payload.into_chunks().concat().into();
-            let mixed = Wants { form: Form::Json, by_name };
-            let form = |form| Wants { form, by_name: Vec::new() };
+            let mixed = Wants { by_name, ..Wants::default() };
+            let form = |form| Wants { form, ..Wants::default() };
             for wants in [mixed, form(Form::Json), form(Form::Binary), form(Form::Base64)] {
                 let possible =
                     tensors.iter().all(|tensor| wants.form(&tensor.name) != Form::Json || has_json(tensor));

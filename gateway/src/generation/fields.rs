@@ -73,8 +73,7 @@ pub(crate) async fn answer(
             .map_err(wrong)?;
     let head = Head { id, model: model.name.as_str().to_owned(), version: model.version };
     let place = Some(ctx.shared().enter_held(ctx.caller.charged)?);
-    let patience = ctx.shared().patience(ctx.timeout);
-    let begun = ctx.shared().generate(ctx.cluster(), place, request, patience, ctx.context()?);
+    let begun = ctx.shared().generate(ctx.cluster(), place, request, ctx.timeout, ctx.context()?);
     let text = begun.await.map_err(|(error, fault)| Refusal::from_call(&error, fault))?;
     drop((body, room));
     let node = Some(text.node());
@@ -133,13 +132,15 @@ async fn next(state: Option<(Head, RunningText)>) -> Option<(Vec<u8>, Option<(He
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::request::Document, *};
 
     #[test]
     fn options_stand_beside_the_text_or_among_the_parameters() {
         let params = |json: &str| {
             let name = || "talk".parse().unwrap();
-            read(json.as_bytes(), |options, prompt| Ok((options.params(name(), None)?, prompt.document())))
+            read(json.as_bytes(), |options, prompt| {
+                Ok((options.params(name(), None)?, Document::new(prompt, options).json()))
+            })
         };
         let (id, (params_read, document)) = params(
             r#"{"id": "7", "text_input": ["a"], "max_tokens": 3, "parameters": {"temperature": 0.5}}"#,

@@ -1,5 +1,7 @@
 //! What clients say of a text, in the names that OpenAI's have. Pure.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use lineside_wire::{Fault, GenerateParams, ModelName, ModelVersion};
 use serde::{Deserialize, Serialize};
@@ -17,35 +19,47 @@ const ANSWERS_MAX: u32 = 8;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct TextOptions {
-    max_tokens: Option<u64>,
-    max_completion_tokens: Option<u64>,
-    temperature: Option<f32>,
-    top_p: Option<f32>,
-    top_k: Option<i64>,
-    repetition_penalty: Option<f32>,
-    seed: Option<i64>,
-    stop: Option<Stops>,
+    /// Less than zero is "as many as there is room for".
+    pub(crate) max_tokens: Option<i64>,
+    pub(crate) max_completion_tokens: Option<i64>,
+    pub(crate) temperature: Option<f32>,
+    pub(crate) top_p: Option<f32>,
+    pub(crate) top_k: Option<i64>,
+    pub(crate) min_p: Option<f32>,
+    pub(crate) repetition_penalty: Option<f32>,
+    /// The same, as llama.cpp's clients call it. Some send both.
+    pub(crate) repeat_penalty: Option<f32>,
+    pub(crate) seed: Option<i64>,
+    pub(crate) stop: Option<Stops>,
     /// Answers that are wanted.
-    n: Option<u32>,
-    frequency_penalty: Option<f32>,
-    presence_penalty: Option<f32>,
-    response_format: Option<ResponseFormat>,
-    /// Tokens that are told beside each; not read here, for each protocol has its own form.
+    pub(crate) n: Option<u32>,
+    pub(crate) frequency_penalty: Option<f32>,
+    pub(crate) presence_penalty: Option<f32>,
+    /// What the answer is to look like, for the node.
+    pub(crate) response_format: Option<Box<RawValue>>,
+    /// Whether the model calls tools, for the node.
+    pub(crate) tool_choice: Option<Box<RawValue>>,
+    /// What the chat template is told, for the node.
+    pub(crate) chat_template_kwargs: Option<Box<RawValue>>,
+    /// What is asked for of the tokens' probabilities. Whoever tells them takes it, and sets `logprobs`.
+    #[serde(rename = "logprobs")]
+    pub(crate) asks_logprobs: Option<Box<RawValue>>,
+    pub(crate) top_logprobs: Option<u8>,
+    /// Tokens that are told beside each.
     #[serde(skip)]
     pub(crate) logprobs: Option<u8>,
+    pub(crate) logit_bias: Option<Box<RawValue>>,
+    pub(crate) echo: Option<bool>,
+    pub(crate) best_of: Option<u32>,
+    pub(crate) suffix: Option<Box<RawValue>>,
 }
 
+/// Texts that end an answer.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Stops {
+pub(crate) enum Stops {
     One(String),
     Several(List<String, STOPS_MAX>),
-}
-
-#[derive(Debug, Deserialize)]
-struct ResponseFormat {
-    #[serde(rename = "type")]
-    kind: String,
 }
 
 impl TextOptions {
@@ -58,20 +72,13 @@ impl TextOptions {
         model: ModelName,
         version: Option<ModelVersion>,
     ) -> Result<GenerateParams, Fault> {
-        let is_set = |penalty: Option<f32>| penalty.is_some_and(|penalty| penalty != 0.0);
-        if is_set(self.frequency_penalty) || is_set(self.presence_penalty) {
-            return Err(invalid(
-                "frequency_penalty and presence_penalty are not served: leave them out, or use repetition_penalty",
-            ));
-        }
-        if let Some(format) = self.response_format.as_ref().filter(|format| format.kind != "text") {
-            let kind = crate::oip::excerpt(&format.kind);
-            return Err(invalid(format!("response_format {kind} is not served: answers are text")));
+        if let Some(reason) = self.unserved() {
+            return Err(invalid(reason));
         }
         let max_tokens = self.max_completion_tokens.or(self.max_tokens);
         Ok(GenerateParams {
             version,
-            max_tokens: max_tokens.map(|max| u32::try_from(max).unwrap_or(u32::MAX)),
+            max_tokens: max_tokens.filter(|max| 0 <= *max).map(|max| u32::try_from(max).unwrap_or(u32::MAX)),
             stop: match &self.stop {
                 None => Vec::new(),
                 Some(Stops::One(stop)) => vec![stop.clone()],
@@ -81,19 +88,50 @@ impl TextOptions {
             // -1 is "all" elsewhere.
             top_k: self.top_k.map(|top_k| u32::try_from(top_k).unwrap_or(0)),
             top_p: self.top_p,
-            repetition_penalty: self.repetition_penalty,
+            min_p: self.min_p,
+            repetition_penalty: self.repetition_penalty.or(self.repeat_penalty),
             seed: self.seed.map(i64::cast_unsigned),
             logprobs: self.logprobs,
             ..GenerateParams::new(model)
         })
     }
 
-    /// How many answers are wanted.
+    /// What nobody serves, or not in this protocol: to pass over it would give another answer than was asked for.
+    fn unserved(&self) -> Option<&'static str> {
+        let is_set = |penalty: Option<f32>| penalty.is_some_and(|penalty| penalty != 0.0);
+        let says = |value: &Option<Box<RawValue>>, nothing: &[&str]| {
+            value.as_deref().is_some_and(|value| !nothing.contains(&value.get()))
+        };
+        if is_set(self.frequency_penalty) || is_set(self.presence_penalty) {
+            return Some(
+                "frequency_penalty and presence_penalty are not served: leave them out, or use repetition_penalty",
+            );
+        }
+        if says(&self.logit_bias, &["{}", "[]", "null"]) {
+            return Some("logit_bias is not served: leave it out");
+        }
+        if self.echo == Some(true) || says(&self.suffix, &["\"\"", "null"]) {
+            return Some("echo and suffix are not served: leave them out");
+        }
+        if self.best_of.is_some_and(|best_of| best_of > 1) {
+            return Some("best_of is not served: ask for n answers, and choose");
+        }
+        if self.n.is_some_and(|n| n != 1) {
+            return Some(
+                "here is one answer to a request: n is served by /v1/chat/completions and /v1/completions",
+            );
+        }
+        let is_asked =
+            says(&self.asks_logprobs, &["false", "null"]) || self.top_logprobs.is_some_and(|top| top > 0);
+        is_asked.then_some("logprobs are told by /v1/chat/completions and /v1/completions")
+    }
+
+    /// How many answers are wanted, for whoever gives several.
     ///
     /// # Errors
     /// Too many, or none.
-    pub(crate) fn answers(&self) -> Result<u32, Fault> {
-        match self.n.unwrap_or(1) {
+    pub(crate) fn take_answers(&mut self) -> Result<u32, Fault> {
+        match self.n.take().unwrap_or(1) {
             n if (1..=ANSWERS_MAX).contains(&n) => Ok(n),
             n => Err(invalid(format!("n is {n}: it must be from 1 to {ANSWERS_MAX}"))),
         }
@@ -101,25 +139,79 @@ impl TextOptions {
 }
 
 /// What a text follows, as the client wrote it.
-#[derive(Clone, Copy, Debug, Serialize)]
-#[serde(untagged)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Prompt<'a> {
     /// A text, or tokens.
     Text { prompt: &'a RawValue },
     /// A conversation, and what the model may call.
-    Chat {
-        messages: &'a RawValue,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        tools: Option<&'a RawValue>,
-    },
+    Chat { messages: &'a RawValue, tools: Option<&'a RawValue> },
 }
 
-impl Prompt<'_> {
-    /// As nodes read it.
-    pub(super) fn document(&self) -> Bytes {
+/// A prompt and what is wanted of its answer, as nodes read them.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Document<'a> {
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    prompt: Option<&'a RawValue>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    pub(super) messages: Option<&'a RawValue>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    tools: Option<&'a RawValue>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    tool_choice: Option<&'a RawValue>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    response_format: Option<&'a RawValue>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    chat_template_kwargs: Option<&'a RawValue>,
+}
+
+impl<'a> Document<'a> {
+    pub(super) fn new(prompt: &Prompt<'a>, options: &'a TextOptions) -> Self {
+        let response_format = options.response_format.as_deref();
+        match *prompt {
+            Prompt::Text { prompt } => Self { prompt: Some(prompt), response_format, ..Self::default() },
+            Prompt::Chat { messages, tools } => Self {
+                prompt: None,
+                messages: Some(messages),
+                tools,
+                tool_choice: options.tool_choice.as_deref(),
+                response_format,
+                chat_template_kwargs: options.chat_template_kwargs.as_deref(),
+            },
+        }
+    }
+
+    pub(super) fn json(&self) -> Bytes {
         serde_json::to_vec(self).expect("it was JSON").into()
     }
 
+    /// Whether the model may call tools.
+    pub(super) fn has_tools(&self) -> bool {
+        self.tools.is_some() && !self.chooses(&["none"])
+    }
+
+    /// Whether it says what the answer must be. Only some nodes can keep to that.
+    pub(super) fn has_schema(&self) -> bool {
+        #[derive(Deserialize)]
+        struct Format<'a> {
+            #[serde(rename = "type", borrow)]
+            kind: Cow<'a, str>,
+        }
+        let is_text = |format: &RawValue| {
+            serde_json::from_str::<Format<'_>>(format.get()).is_ok_and(|format| format.kind == "text")
+        };
+        self.response_format.is_some_and(|format| !is_text(format))
+            || self.tool_choice.is_some() && !self.chooses(&["auto", "none"])
+    }
+
+    fn chooses(&self, choices: &[&str]) -> bool {
+        let choice =
+            self.tool_choice.and_then(|choice| serde_json::from_str::<Cow<'_, str>>(choice.get()).ok());
+        choice.is_some_and(|choice| choices.contains(&&*choice))
+    }
+}
+
+impl Prompt<'_> {
     pub(super) fn messages(&self) -> Option<&str> {
         match self {
             Self::Text { .. } => None,
@@ -149,24 +241,68 @@ mod tests {
         .unwrap();
         assert_eq!((params.max_tokens, params.stop, params.top_k), (Some(9), vec!["\n".to_owned()], Some(0)));
         assert_eq!(params.seed, Some(u64::MAX));
-        assert_eq!(options(r#"{"n": 3}"#).answers(), Ok(3));
+        assert_eq!(options(r#"{"n": 3}"#).take_answers(), Ok(3));
+    }
+
+    #[test]
+    fn options_are_those_of_llama_cpps_clients_too() {
+        let params =
+            params(r#"{"max_tokens": -1, "repeat_penalty": 1.5, "min_p": 0.25, "logit_bias": []}"#).unwrap();
+        assert_eq!(
+            (params.max_tokens, params.repetition_penalty, params.min_p),
+            (None, Some(1.5), Some(0.25))
+        );
     }
 
     #[test]
     fn what_is_not_served_is_refused_and_not_passed_over() {
-        for (json, words) in [
-            (r#"{"presence_penalty": 0.5}"#, "repetition_penalty"),
-            (r#"{"response_format": {"type": "json_object"}}"#, "json_object is not served"),
+        let refused = params(r#"{"presence_penalty": 0.5}"#).unwrap_err();
+        assert!(refused.message.contains("repetition_penalty"), "{refused}");
+        for unserved in [
+            r#"{"logit_bias": {"7": 1}}"#,
+            r#"{"echo": true}"#,
+            r#"{"suffix": "b"}"#,
+            r#"{"best_of": 2}"#,
+            r#"{"n": 2}"#,
+            r#"{"logprobs": true}"#,
+            r#"{"top_logprobs": 1}"#,
         ] {
-            assert!(params(json).unwrap_err().message.contains(words), "{json}");
+            assert!(params(unserved).is_err(), "{unserved}");
         }
-        assert!(options(r#"{"n": 0}"#).answers().is_err() && options(r#"{"n": 9}"#).answers().is_err());
+        assert!(options(r#"{"n": 0}"#).take_answers().is_err());
+        assert!(options(r#"{"n": 9}"#).take_answers().is_err());
     }
 
     #[test]
     fn a_prompt_travels_as_it_was_written() {
         let messages: Box<RawValue> = serde_json::from_str(r#"[{"role": "user", "content": "a"}]"#).unwrap();
         let prompt = Prompt::Chat { messages: &messages, tools: None };
-        assert_eq!(prompt.document(), r#"{"messages":[{"role": "user", "content": "a"}]}"#);
+        let options = options(r#"{"response_format": {"type": "json_object"}}"#);
+        let expected =
+            r#"{"messages":[{"role": "user", "content": "a"}],"response_format":{"type": "json_object"}}"#;
+        assert_eq!(Document::new(&prompt, &options).json(), expected);
+    }
+
+    #[test]
+    fn nodes_that_keep_to_no_schema_are_asked_only_where_there_is_none() {
+        let asks = |json: &str| {
+            let document: Document<'_> = serde_json::from_str(json).unwrap();
+            (document.has_schema(), document.has_tools())
+        };
+        assert_eq!(asks(r#"{"prompt": "x", "response_format": {"type": "text"}}"#), (false, false));
+        assert_eq!(asks(r#"{"prompt": "x", "response_format": {"type": "json_object"}}"#), (true, false));
+        for (choice, expected) in [
+            ("null", (false, true)),
+            (r#""auto""#, (false, true)),
+            (r#""none""#, (false, false)),
+            (r#""required""#, (true, true)),
+            (r#"{"type": "function", "function": {"name": "weld"}}"#, (true, true)),
+        ] {
+            assert_eq!(
+                asks(&format!(r#"{{"tools": [{{}}], "tool_choice": {choice}}}"#)),
+                expected,
+                "{choice}"
+            );
+        }
     }
 }

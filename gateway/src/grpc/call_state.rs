@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
 use lineside_wire::{Fault, NodeId};
 use tokio::time::Instant;
 use tonic::{Response, Status, codec::CompressionEncoding};
@@ -24,7 +24,10 @@ use crate::{
     gateway::Gateway,
     head,
     limit::ClientKey,
+    request_log::{Ended, LoggedRequest},
+    route,
     shared::{Shared, shorter},
+    shared_memory::Access,
 };
 
 /// A call that was let in.
@@ -34,10 +37,14 @@ pub(super) struct CallState {
     /// Nobody in particular, where anybody may ask.
     caller: Option<Caller>,
     pub(super) arrived: Instant,
+    /// The call's `X-Request-Id`.
+    id: String,
     /// The time that the client names.
     pub(super) timeout: Option<Duration>,
     pub(super) traceparent: Option<String>,
     affinity: Option<String>,
+    /// What it may take of shared memory.
+    pub(super) memory: Access,
     /// How its messages are packed.
     pub(super) packed: Option<CompressionEncoding>,
     pub(super) held: Arc<Held>,
@@ -90,9 +97,11 @@ impl CallState {
             origin: origin.clone(),
             caller,
             arrived,
+            id: head::request_id(headers).to_str().unwrap_or_default().to_owned(),
             timeout,
             traceparent: head::traceparent(headers),
             affinity: head::affinity(headers).map_err(|refusal| status::of_refusal(&refusal))?,
+            memory: shared.shared_memory(origin.address, headers),
             packed: packed(headers),
             held: Held::new(&shared.bodies),
             flight: OnceLock::new(),
@@ -136,9 +145,23 @@ impl CallState {
         self.shared().may(caller, permission, model).map_err(status::of_fault)
     }
 
-    fn flew(&self, flight: Flight) {
+    fn note_tries(&self, logged: &mut LoggedRequest, flight: Flight) {
+        logged.flight = Some(flight);
         // Of a stream's inferences the first one counts.
         let _ = self.flight.set(flight);
+    }
+
+    /// One message that asks for an inference, with the `traceparent` for what it asks of nodes.
+    pub(super) fn logged(&self, message: &Message) -> (LoggedRequest, Option<String>) {
+        let Message { request, arrived, .. } = message;
+        let id = match request::id(&request.id) {
+            Some("") | None => self.id.clone(),
+            Some(own) => format!("{}/{own}", self.id),
+        };
+        let mut logged = LoggedRequest::new(id, route::GRPC, *arrived);
+        logged.is_for(&request.model_name);
+        let traceparent = logged.trace(self.shared(), self.traceparent.clone());
+        (logged, traceparent)
     }
 
     /// What is known of the one inference of a call.
@@ -184,9 +207,29 @@ impl CallState {
         calls: u32,
         latest: Option<Instant>,
     ) -> Result<Inferred, Status> {
+        let mut logged = self.logged(&message);
+        let inferred = self.run_logged(message, caller, calls, latest, &mut logged).await;
+        self.end_logged(logged.0, &inferred);
+        inferred
+    }
+
+    /// Writes an inference down, or a text that has begun.
+    pub(super) fn end_logged<T>(&self, logged: LoggedRequest, outcome: &Result<T, Status>) {
+        let ended = outcome.as_ref().map_or_else(status::ended, |_| Ended::well(StatusCode::OK));
+        logged.end(self.shared(), &ended);
+    }
+
+    async fn run_logged(
+        &self,
+        message: Message,
+        caller: &Caller,
+        calls: u32,
+        latest: Option<Instant>,
+        (logged, traceparent): &mut (LoggedRequest, Option<String>),
+    ) -> Result<Inferred, Status> {
         let shared = self.shared();
         let Message { request, mut room, bytes, arrived } = message;
-        let mut understood = request::read(request).map_err(status::of_fault)?;
+        let mut understood = request::read(request, &self.memory).map_err(status::of_fault)?;
         shared.may(caller, Permission::Infer, Some(understood.model())).map_err(status::of_fault)?;
         let cost = Cost { calls, bytes, model: Some(understood.model()) };
         self.gateway.charge_more(caller, cost).map_err(status::of_fault)?;
@@ -197,20 +240,21 @@ impl CallState {
         let deadline = shared.deadline(arrived, shorter(self.timeout, understood.timeout()));
         let deadline = latest.map_or(deadline, |latest| latest.min(deadline));
         let id = std::mem::take(&mut understood.id);
-        let mut call = understood.call(deadline, self.traceparent.clone());
+        let memory = std::mem::take(&mut understood.memory);
+        let mut call = understood.call(deadline, traceparent.take());
         let affinity = call.context.affinity.take().or_else(|| self.affinity.clone());
         call.context.affinity = shared.affinity(caller, affinity);
         let answered = shared.infer(self.cluster(), call).await;
         // The request is no longer held, so the answer may take its room.
         drop(room);
         let (reply, room) = answered.map_err(|(error, fault)| {
-            self.flew(Flight::failed(error.node(), error.attempts()));
+            self.note_tries(logged, Flight::failed(error.node(), error.attempts()));
             status::of_call(&error, fault)
         })?;
-        self.flew(Flight::from(&reply.report));
+        self.note_tries(logged, Flight::from(&reply.report));
         let node = reply.report.node;
         let attempts = reply.report.attempts;
-        let response = request::write(reply, id).map_err(status::of_fault)?;
+        let response = request::write(reply, id, &memory).map_err(status::of_fault)?;
         Ok(Inferred { response, room, node, attempts })
     }
 }

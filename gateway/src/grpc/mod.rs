@@ -72,11 +72,12 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 pub(crate) async fn answer(
     gateway: &Arc<Gateway>,
     origin: &Origin,
-    request: Request<Incoming>,
+    mut request: Request<Incoming>,
 ) -> Response<OutBody> {
     let arrived = Instant::now();
     let mut record = Record::new(&gateway.shared, arrived);
     let id = head::request_id(request.headers());
+    request.headers_mut().insert(head::REQUEST_ID, id.clone());
     if request.version() != Version::HTTP_2 {
         let text = "gRPC needs HTTP/2: speak it from the first byte (h2c), or by ALPN over TLS";
         let refusal = Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_MEDIA_TYPE", text);

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use lineside_client::{InferCall, InferReply};
 use lineside_wire::{
-    CallContext, Datatype, Fault, InferParams, ModelName, ModelVersion, Parameter, Parameters,
+    CallContext, Datatype, Fault, InferParams, Limits, ModelName, ModelVersion, Parameter, Parameters,
     PayloadBuilder, Shape, TENSORS_MAX, TensorHeader, bytes_tensor, split_tensors,
 };
 use tokio::time::Instant;
@@ -22,6 +22,7 @@ use super::generated::inference::{
 use crate::{
     errors::{broken_answer, unknown_model},
     oip::{Settings, check_name, dims_of, excerpt, invalid},
+    shared_memory::{Access, Destination, Place},
 };
 
 /// Longest id of a request, in bytes: it is repeated in the answer, also in one that holds no room for it.
@@ -39,6 +40,8 @@ pub(super) struct Understood {
     pub(super) made: usize,
     /// Bytes of the payload that are slices of the message.
     pub(super) sliced: usize,
+    /// Where outputs go that do not come with the answer.
+    pub(super) memory: Vec<(String, Destination)>,
 }
 
 impl Understood {
@@ -94,17 +97,18 @@ pub(super) fn id(id: &str) -> Option<&str> {
 ///
 /// # Errors
 /// Says in words which part is wrong, and what it should be.
-pub(super) fn read(request: ModelInferRequest) -> Result<Understood, Fault> {
+pub(super) fn read(request: ModelInferRequest, memory: &Access) -> Result<Understood, Fault> {
     let id = id(&request.id).ok_or_else(|| invalid(format!("the id is longer than {ID_BYTES_MAX} bytes")))?;
     let id = id.to_owned();
     let (model, version) = target(&request.model_name, &request.model_version)?;
     let mut parameters = parameters(request.parameters);
     let settings = Settings::take(&mut parameters)?;
-    let Tensors { headers, payload, made, sliced } = tensors(request.inputs, request.raw_input_contents)?;
-    let (outputs, classification) = outputs(request.outputs)?;
+    let Tensors { headers, payload, made, sliced } =
+        tensors(request.inputs, request.raw_input_contents, memory)?;
+    let Wanted { outputs, classification, memory } = outputs(request.outputs, memory)?;
     let params =
         InferParams { model, version, inputs: headers, outputs, parameters, task: None, classification };
-    Ok(Understood { id, params, payload, settings, made, sliced })
+    Ok(Understood { id, params, payload, settings, made, sliced, memory })
 }
 
 fn parameters(parameters: HashMap<String, InferParameter>) -> Parameters {
@@ -134,15 +138,38 @@ struct Tensors {
     sliced: usize,
 }
 
-fn tensors(inputs: Vec<InferInputTensor>, raw: Vec<Bytes>) -> Result<Tensors, Fault> {
+/// Where a tensor lies in shared memory, by its parameters; `None` where it comes with the message.
+///
+/// # Errors
+/// It is not said whole.
+fn place(parameters: &HashMap<String, InferParameter>) -> Result<Option<Place>, String> {
+    let choice = |name: &str| parameters.get(name).and_then(|value| value.parameter_choice.as_ref());
+    let number = |name: &str| match choice(name) {
+        Some(ParameterChoice::Int64Param(value)) => u64::try_from(*value).ok(),
+        Some(ParameterChoice::Uint64Param(value)) => Some(*value),
+        _ => None,
+    };
+    let Some(region) = choice("shared_memory_region") else { return Ok(None) };
+    let (ParameterChoice::StringParam(region), Some(byte_size)) = (region, number("shared_memory_byte_size"))
+    else {
+        let text =
+            "shared memory needs the parameters shared_memory_region, a text, and shared_memory_byte_size";
+        return Err(text.to_owned());
+    };
+    let offset = number("shared_memory_offset").unwrap_or(0);
+    Ok(Some(Place { region: region.clone(), offset, byte_size }))
+}
+
+fn tensors(inputs: Vec<InferInputTensor>, raw: Vec<Bytes>, memory: &Access) -> Result<Tensors, Fault> {
     if inputs.len() > TENSORS_MAX {
         return Err(invalid(format!("there are more than {TENSORS_MAX} inputs")));
     }
     let is_raw = !raw.is_empty();
-    if is_raw && raw.len() != inputs.len() {
+    let is_sent = |input: &&InferInputTensor| !input.parameters.contains_key("shared_memory_region");
+    let sent = inputs.iter().filter(is_sent).count();
+    if is_raw && raw.len() != sent {
         let text = format!(
-            "there are {} inputs, but raw_input_contents has {}: give the bytes of every input, in their order",
-            inputs.len(),
+            "there are {sent} inputs, but raw_input_contents has {}: give the bytes of every input, in their order",
             raw.len()
         );
         return Err(invalid(text));
@@ -154,25 +181,39 @@ fn tensors(inputs: Vec<InferInputTensor>, raw: Vec<Bytes>) -> Result<Tensors, Fa
         if tensors.headers.iter().any(|header| header.name == input.name) {
             return Err(invalid(format!("the input {:?} is there twice", excerpt(&input.name))));
         }
-        let (header, bytes) = tensor(input, raw.next())?;
-        *if is_raw { &mut tensors.sliced } else { &mut tensors.made } += bytes.len();
+        let is_sent = is_sent(&&input);
+        let name = input.name.clone();
+        let (header, bytes) = tensor(input, if is_sent { raw.next() } else { None }, memory)?;
+        let max = u64::from(Limits::default().payload_bytes_max);
+        if !is_sent && max < (tensors.payload.length() + bytes.len()) as u64 {
+            return Err(invalid(format!(
+                "input {:?}: the inputs take more than {max} bytes together",
+                excerpt(&name)
+            )));
+        }
+        *if is_raw && is_sent { &mut tensors.sliced } else { &mut tensors.made } += bytes.len();
         tensors.headers.push(header);
         tensors.payload.push(bytes);
     }
     Ok(tensors)
 }
 
-fn tensor(input: InferInputTensor, raw: Option<Bytes>) -> Result<(TensorHeader, Bytes), Fault> {
+fn tensor(
+    input: InferInputTensor,
+    raw: Option<Bytes>,
+    memory: &Access,
+) -> Result<(TensorHeader, Bytes), Fault> {
     let InferInputTensor { name, datatype, shape, parameters, contents } = input;
     let about = |text: String| invalid(format!("input {:?}: {text}", excerpt(&name)));
     let datatype: Datatype = datatype.parse().map_err(|error| about(format!("{error}")))?;
     let shape = dims_of(&shape).map_err(about)?;
     let shape = Shape::new(shape).map_err(|error| about(error.to_string()))?;
-    if parameters.contains_key("shared_memory_region") {
-        return Err(about("shared memory is not supported: send the tensor in the message".to_owned()));
-    }
+    let there = match place(&parameters).map_err(about)? {
+        Some(place) => Some(memory.as_ref().map_err(|why| about((*why).to_owned()))?.read(&place)?),
+        None => None,
+    };
     let contents = contents.filter(|contents| fields(contents).into_iter().any(|(_, count)| count > 0));
-    let bytes = match (raw, contents) {
+    let bytes = match (there.or(raw), contents) {
         (Some(_), Some(_)) => {
             let text = "it has contents although there are raw_input_contents: use one form for all inputs";
             return Err(about(text.to_owned()));
@@ -274,23 +315,32 @@ fn narrowed<W: Copy + std::fmt::Display, T: TryFrom<W>, const N: usize>(
     Ok(out)
 }
 
-/// The names of the outputs that are wanted, and of how many elements only the largest.
-type Wanted = (Vec<String>, BTreeMap<String, u32>);
+/// What is wanted of the outputs.
+struct Wanted {
+    /// Their names.
+    outputs: Vec<String>,
+    /// Of how many elements only the largest.
+    classification: BTreeMap<String, u32>,
+    /// Where those go that do not come with the answer.
+    memory: Vec<(String, Destination)>,
+}
 
-fn outputs(outputs: Vec<InferRequestedOutputTensor>) -> Result<Wanted, Fault> {
+fn outputs(outputs: Vec<InferRequestedOutputTensor>, memory: &Access) -> Result<Wanted, Fault> {
     if outputs.len() > TENSORS_MAX {
         return Err(invalid(format!("there are more than {TENSORS_MAX} outputs")));
     }
     let mut names = Vec::with_capacity(outputs.len());
     let mut classification = BTreeMap::new();
+    let mut destinations = Vec::new();
     for InferRequestedOutputTensor { name, mut parameters } in outputs {
         check_name(&name)?;
         if names.contains(&name) {
             return Err(invalid(format!("the output {:?} is asked for twice", excerpt(&name))));
         }
-        if parameters.contains_key("shared_memory_region") {
-            let text = "shared memory is not supported: the tensor comes in the message";
-            return Err(invalid(format!("output {:?}: {text}", excerpt(&name))));
+        let about = |text: String| invalid(format!("output {:?}: {text}", excerpt(&name)));
+        if let Some(place) = place(&parameters).map_err(about)? {
+            let regions = memory.as_ref().map_err(|why| about((*why).to_owned()))?;
+            destinations.push((name.clone(), regions.destination(place)?));
         }
         let wanted = parameters.remove("classification").map(|wanted| match wanted.parameter_choice {
             Some(ParameterChoice::Int64Param(count)) => u32::try_from(count).ok(),
@@ -308,14 +358,18 @@ fn outputs(outputs: Vec<InferRequestedOutputTensor>) -> Result<Wanted, Fault> {
         }
         names.push(name);
     }
-    Ok((names, classification))
+    Ok(Wanted { outputs: names, classification, memory: destinations })
 }
 
 /// The answer of a node in the protocol's form. Its tensors stay where they lie.
 ///
 /// # Errors
-/// The node's answer is broken.
-pub(super) fn write(reply: InferReply, id: String) -> Result<ModelInferResponse, Fault> {
+/// The node's answer is broken, or does not fit the shared memory that is given for it.
+pub(super) fn write(
+    reply: InferReply,
+    id: String,
+    memory: &[(String, Destination)],
+) -> Result<ModelInferResponse, Fault> {
     let InferReply { result, payload, report } = reply;
     let tensors = split_tensors(result.outputs, &payload)
         .map_err(|fault| broken_answer(report.node, &fault.message))?;
@@ -328,17 +382,34 @@ pub(super) fn write(reply: InferReply, id: String) -> Result<ModelInferResponse,
         raw_output_contents: Vec::with_capacity(tensors.len()),
     };
     for tensor in tensors {
+        let there = memory.iter().find(|(name, _)| *name == tensor.name).map(|(_, there)| there);
+        if let Some(there) = there {
+            there.write(&tensor.name, &tensor.bytes)?;
+        }
+        let parameters = there.map(|there| in_memory(&there.place, tensor.bytes.len())).unwrap_or_default();
         response.outputs.push(InferOutputTensor {
             name: tensor.name,
             datatype: tensor.datatype.as_str().to_owned(),
             // No dimension of a shape is larger than an `i64`: so few elements it has.
             shape: tensor.shape.dims().iter().map(|dim| i64::try_from(*dim).unwrap_or(i64::MAX)).collect(),
-            parameters: HashMap::new(),
+            parameters,
             contents: None,
         });
-        response.raw_output_contents.push(tensor.bytes);
+        // Clients count by the outputs: one in memory has an empty place among the others.
+        response.raw_output_contents.push(if there.is_some() { Bytes::new() } else { tensor.bytes });
     }
     Ok(response)
+}
+
+/// The parameters of an output that was put there.
+fn in_memory(place: &Place, length: usize) -> HashMap<String, InferParameter> {
+    let number = |value: u64| Parameter::Integer(i64::try_from(value).unwrap_or(i64::MAX));
+    let parameters = [
+        ("shared_memory_region", Parameter::Text(place.region.clone())),
+        ("shared_memory_offset", number(place.offset)),
+        ("shared_memory_byte_size", number(length as u64)),
+    ];
+    parameters.map(|(name, value)| (name.to_owned(), parameter(value))).into()
 }
 
 /// A parameter on its way out.

@@ -15,10 +15,10 @@ use crate::{
     Change,
     auth::Permission,
     describe,
-    errors::known_so_far,
     oip::{self, EXTENSIONS, ModelMetadata, excerpt, invalid},
     rest::{self, IndexRow, LogSettings, ModelConfig, Outcome},
     shared::in_time,
+    shared_memory::{RegionStatus, Regions, Registration, served},
 };
 
 /// The service for one call.
@@ -32,8 +32,7 @@ fn not_served<T>(why: &str) -> Answered<T> {
     Err(status::of_fault(Fault::new(FaultCode::MethodNotFound, why)))
 }
 
-const NO_SHARED_MEMORY: &str =
-    "shared memory is not served: models run on other machines; send tensors in the message";
+const NO_CUDA_MEMORY: &str = "shared memory of CUDA is not served: send tensors in the message";
 
 /// A version as a request gives it: empty is none.
 fn named(version: &str) -> Option<&str> {
@@ -41,14 +40,15 @@ fn named(version: &str) -> Option<&str> {
 }
 
 impl Inference {
-    /// What was looked for in the list of models, or the status that says that it is not there.
-    fn found<T>(&self, found: Result<T, Fault>) -> Result<T, Status> {
-        found.map_err(|fault| status::of_fault(known_so_far(self.0.cluster(), fault)))
-    }
-
     /// The models of the cluster, of which this one has its whole description.
     async fn described(&self, name: &str, version: &str) -> Arc<[ModelInfo]> {
         describe::models(self.0.cluster(), name, named(version), self.0.deadline()).await
+    }
+
+    /// The regions of shared memory, for who may use them.
+    fn regions(&self) -> Result<&Regions, Status> {
+        self.0.may(Permission::Infer, None)?;
+        served(&self.0.memory).map(Arc::as_ref).map_err(status::of_fault)
     }
 
     async fn change(&self, change: Change, name: &str) -> Result<(), Status> {
@@ -108,7 +108,7 @@ impl GrpcInferenceService for Inference {
         let ModelMetadataRequest { name, version } = request.into_inner();
         self.0.may(Permission::Models, Some(&name))?;
         let models = self.described(&name, &version).await;
-        let model = self.found(oip::find(&models, &name, named(&version)))?;
+        let model = oip::find(&models, &name, named(&version)).map_err(status::of_fault)?;
         let metadata = ModelMetadata::of(model, &models).map_err(status::of_fault)?;
         Ok(Response::new(models::metadata(&metadata)))
     }
@@ -128,7 +128,7 @@ impl GrpcInferenceService for Inference {
         let ModelConfigRequest { name, version } = request.into_inner();
         self.0.may(Permission::Models, Some(&name))?;
         let models = self.described(&name, &version).await;
-        let model = self.found(oip::find(&models, &name, named(&version)))?;
+        let model = oip::find(&models, &name, named(&version)).map_err(status::of_fault)?;
         Ok(Response::new(ModelConfigResponse { config: Some(models::config(ModelConfig::of(model))) }))
     }
 
@@ -142,7 +142,7 @@ impl GrpcInferenceService for Inference {
         state.may(Permission::Statistics, asked)?;
         let mut params = StatisticsParams::default();
         if let Some(name) = asked {
-            self.found(oip::find(&state.cluster().models(), name, named(&version)).map(drop))?;
+            oip::find(&state.cluster().models(), name, named(&version)).map_err(status::of_fault)?;
             let (model, version) = request::target(name, &version).map_err(status::of_fault)?;
             params = StatisticsParams { model: Some(model), version };
         }
@@ -192,44 +192,60 @@ impl GrpcInferenceService for Inference {
 
     async fn system_shared_memory_status(
         &self,
-        _: Request<SystemSharedMemoryStatusRequest>,
+        request: Request<SystemSharedMemoryStatusRequest>,
     ) -> Answered<SystemSharedMemoryStatusResponse> {
-        not_served(NO_SHARED_MEMORY)
+        let SystemSharedMemoryStatusRequest { name } = request.into_inner();
+        let regions = self.regions()?.status(named(&name)).map_err(status::of_fault)?;
+        let told = |RegionStatus { name, key, offset, byte_size }| {
+            let region = system_shared_memory_status_response::RegionStatus {
+                name: name.clone(),
+                key,
+                offset,
+                byte_size,
+            };
+            (name, region)
+        };
+        let regions = regions.into_iter().map(told).collect();
+        Ok(Response::new(SystemSharedMemoryStatusResponse { regions }))
     }
 
     async fn system_shared_memory_register(
         &self,
-        _: Request<SystemSharedMemoryRegisterRequest>,
+        request: Request<SystemSharedMemoryRegisterRequest>,
     ) -> Answered<SystemSharedMemoryRegisterResponse> {
-        not_served(NO_SHARED_MEMORY)
+        let SystemSharedMemoryRegisterRequest { name, key, offset, byte_size } = request.into_inner();
+        let registration = Registration { key, offset, byte_size };
+        self.regions()?.register(&name, &registration).map_err(status::of_fault)?;
+        Ok(Response::new(SystemSharedMemoryRegisterResponse {}))
     }
 
     async fn system_shared_memory_unregister(
         &self,
-        _: Request<SystemSharedMemoryUnregisterRequest>,
+        request: Request<SystemSharedMemoryUnregisterRequest>,
     ) -> Answered<SystemSharedMemoryUnregisterResponse> {
-        not_served(NO_SHARED_MEMORY)
+        self.regions()?.unregister(named(&request.into_inner().name));
+        Ok(Response::new(SystemSharedMemoryUnregisterResponse {}))
     }
 
     async fn cuda_shared_memory_status(
         &self,
         _: Request<CudaSharedMemoryStatusRequest>,
     ) -> Answered<CudaSharedMemoryStatusResponse> {
-        not_served(NO_SHARED_MEMORY)
+        not_served(NO_CUDA_MEMORY)
     }
 
     async fn cuda_shared_memory_register(
         &self,
         _: Request<CudaSharedMemoryRegisterRequest>,
     ) -> Answered<CudaSharedMemoryRegisterResponse> {
-        not_served(NO_SHARED_MEMORY)
+        not_served(NO_CUDA_MEMORY)
     }
 
     async fn cuda_shared_memory_unregister(
         &self,
         _: Request<CudaSharedMemoryUnregisterRequest>,
     ) -> Answered<CudaSharedMemoryUnregisterResponse> {
-        not_served(NO_SHARED_MEMORY)
+        not_served(NO_CUDA_MEMORY)
     }
 
     async fn trace_setting(&self, _: Request<TraceSettingRequest>) -> Answered<TraceSettingResponse> {

@@ -12,6 +12,7 @@ use crate::{
     errors::{self, Refusal, whole_seconds},
     head,
     metrics::CLIENT_GONE,
+    request_log::Ended,
 };
 
 /// The fault's stable name.
@@ -141,6 +142,14 @@ const fn name(executed: Executed) -> &'static str {
 
 fn executed(executed: Executed) -> MetadataValue<Ascii> {
     MetadataValue::from_static(name(executed))
+}
+
+/// What became of a call that was refused so, in the words of HTTP.
+pub(super) fn ended(status: &Status) -> Ended<'_> {
+    let name = status.metadata().get(CODE).and_then(|name| name.to_str().ok());
+    let code = FaultCode::ALL.iter().map(|code| code.name()).find(|code| Some(*code) == name);
+    let response: http::Response<()> = status.clone().into_http();
+    Ended { status: counted(response.headers()), code, message: Some(status.message()) }
 }
 
 /// The HTTP status under which a call is counted that ended with these headers or trailers.

@@ -17,8 +17,10 @@ use super::{
 };
 use crate::{
     auth::{Caller, Cost, Permission},
+    explain::Flight,
     generation::{self, Prompt, RunningText, TextOptions, TextRequest},
     oip::invalid,
+    request_log::LoggedRequest,
     shared::shorter,
 };
 
@@ -82,9 +84,23 @@ impl CallState {
         calls: u32,
         latest: Option<Instant>,
     ) -> Result<StreamedText, Status> {
+        let mut logged = self.logged(&message);
+        let begun = self.generate_logged(message, caller, calls, latest, &mut logged).await;
+        self.end_logged(logged.0, &begun);
+        begun
+    }
+
+    async fn generate_logged(
+        &self,
+        message: Message,
+        caller: &Caller,
+        calls: u32,
+        latest: Option<Instant>,
+        (logged, traceparent): &mut (LoggedRequest, Option<String>),
+    ) -> Result<StreamedText, Status> {
         let shared = self.shared();
         let Message { request, room, bytes, .. } = message;
-        let understood = request::read(request).map_err(status::of_fault)?;
+        let understood = request::read(request, &self.memory).map_err(status::of_fault)?;
         let model = Some(understood.model());
         shared.may(caller, Permission::Infer, model).map_err(status::of_fault)?;
         self.gateway.charge_more(caller, Cost { calls, bytes, model }).map_err(status::of_fault)?;
@@ -93,10 +109,14 @@ impl CallState {
         let left = latest.map(|latest| latest.saturating_duration_since(Instant::now()));
         let (request, head) = self.text_request(understood).map_err(status::of_fault)?;
         drop(room);
-        let context = CallContext { traceparent: self.traceparent.clone(), ..CallContext::default() };
-        let patience = shared.patience(shorter(timeout, left));
-        let begun = shared.generate(self.cluster(), Some(place), request, patience, context).await;
-        let text = begun.map_err(|(error, fault)| status::of_call(&error, fault))?;
+        let context = CallContext { traceparent: traceparent.take(), ..CallContext::default() };
+        let timeout = shorter(timeout, left);
+        let begun = shared.generate(self.cluster(), Some(place), request, timeout, context).await;
+        let text = begun.map_err(|(error, fault)| {
+            logged.flight = Some(Flight::failed(error.node(), error.attempts()));
+            status::of_call(&error, fault)
+        })?;
+        logged.flight = Some(Flight::failed(Some(text.node()), text.attempts()));
         Ok(StreamedText { text, head })
     }
 

@@ -5,13 +5,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::{time, time::text};
+use super::{brokers::BrokerRow, copied::EngineRow};
+use crate::rfc3339;
 
 /// Longest result that is in the document itself, in bytes; a longer one is at `urls.output`.
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
-
-/// What this gateway promises of a job that it has taken: it is on the disk of one machine.
-const DURABILITY: &str = "machine";
 
 /// A job.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -46,7 +44,9 @@ pub(crate) struct Prediction {
     failures: Vec<Failure>,
     /// The node that answered.
     node: Option<String>,
-    /// Where it is kept: on the disk of one `machine`.
+    /// Where it is kept: on the disk of one `machine`; there and on one NATS `server`; there and on the majority of
+    /// three: `cluster`.
+    #[schemars(extend("enum" = ["machine", "server", "cluster"]))]
     durability: &'static str,
     /// It does not run before.
     scheduled_at: Option<String>,
@@ -103,11 +103,17 @@ pub(crate) struct Predictions {
     pub(super) results: Vec<Box<RawValue>>,
     /// Members that are off, and whose jobs are therefore not in the list.
     pub(super) missing: Vec<String>,
+    /// The servers that keep copies of jobs, as each gateway finds them; only admins and members see it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) engines: Vec<EngineRow>,
+    /// Where requests come from beside HTTP; only admins and members see it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) brokers: Vec<BrokerRow>,
 }
 
 /// The path of a job.
 pub(super) fn path(job: &Job) -> String {
-    format!("/v1/predictions/{}", job.id)
+    format!("/v1/predictions/{}", job.name())
 }
 
 /// Changes whenever the job does.
@@ -122,10 +128,10 @@ impl Prediction {
         let last = job.attempts.last();
         let is_over = matches!(job.status, Status::Failed | Status::Canceled);
         let ran_ms = job.ended_at.zip(job.started_at).map(|(end, start)| end.saturating_sub(start));
-        let time = |at: Option<u64>| at.map(time::text);
+        let time = |at: Option<u64>| at.map(rfc3339::text);
         let node = answer.and_then(|answer| header(answer, "x-lineside-node"));
         Self {
-            id: job.id.to_string(),
+            id: job.name().to_string(),
             model: job.model.clone(),
             version: job.version.clone().unwrap_or_else(|| "latest".to_owned()),
             status: status(job.status),
@@ -134,7 +140,7 @@ impl Prediction {
             error: last.filter(|_| is_over).map(|last| last.reason.clone()),
             logs: "",
             metrics: Metrics { predict_time: ran_ms.map(|ms| ms as f64 / 1000.0) },
-            created_at: text(job.created_at),
+            created_at: rfc3339::text(job.created_at),
             started_at: time(job.started_at),
             completed_at: time(job.ended_at),
             urls: Urls {
@@ -149,12 +155,12 @@ impl Prediction {
                 .iter()
                 .map(|one| Failure {
                     attempt: one.number,
-                    at: text(one.ended_at),
+                    at: rfc3339::text(one.ended_at),
                     reason: one.reason.clone(),
                 })
                 .collect(),
             node: node.map(ToOwned::to_owned),
-            durability: DURABILITY,
+            durability: durability(job.copies),
             scheduled_at: time(job.scheduled_at),
             cancel_at: time(job.cancel_at),
             expires_at: time(job.expires_at),
@@ -167,6 +173,15 @@ impl Prediction {
     /// The same as JSON.
     pub(crate) fn json(&self) -> Box<RawValue> {
         serde_json::value::to_raw_value(self).expect("texts and numbers")
+    }
+}
+
+/// What is promised of a job with so many copies. Two servers cannot outvote a failure, and promise no more than one.
+const fn durability(copies: u8) -> &'static str {
+    match copies {
+        0 => "machine",
+        1 | 2 => "server",
+        _ => "cluster",
     }
 }
 

@@ -9,9 +9,10 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::{
-    Acting, Jobs, batches,
+    Jobs, answers, batches, brokers, copied,
     document::{Prediction, Predictions, revision, status},
-    events, now, remote,
+    events, feed, files, now,
+    remote::{self, Lists},
     submit::{self, refused},
 };
 use crate::{
@@ -28,11 +29,13 @@ pub(crate) enum Action {
     Cancel,
     Retry,
     Events,
+    AllEvents,
     Secret,
     CreateFile,
     ListFiles,
     GetFile,
     FileContent,
+    DeleteFile,
     CreateBatch,
     ListBatches,
     GetBatch,
@@ -46,6 +49,7 @@ impl Action {
             self,
             Self::Create
                 | Self::List
+                | Self::AllEvents
                 | Self::Secret
                 | Self::CreateFile
                 | Self::ListFiles
@@ -66,16 +70,26 @@ pub(crate) async fn answer(
 ) -> Result<Answer, Refusal> {
     let jobs = ctx.shared().jobs().cloned();
     let own = jobs.as_ref().map(|jobs| jobs.member);
-    if action == Action::List {
-        return list(ctx, jobs.as_deref()).await;
+    match action {
+        Action::List => return list(ctx, jobs.as_deref()).await,
+        Action::ListFiles => return files::list(ctx, jobs.as_deref(), Kind::File).await,
+        Action::ListBatches => return files::list(ctx, jobs.as_deref(), Kind::Batch).await,
+        Action::AllEvents if !remote::is_passed_on(ctx) => return feed::answer(ctx),
+        _ => {}
     }
     if action.has_id() {
         let id = id_in(ctx.head.uri.path())?;
         if action == Action::Events {
-            return events::answer(ctx);
+            return events::answer(ctx).await;
         }
-        if Some(id.member) != own && !is_passed_on(ctx) {
-            return remote::pass_on(ctx, id.member).await;
+        if action == Action::FileContent && answers::is_whole(ctx) {
+            return answers::whole(ctx).await;
+        }
+        if Some(id.member) != own && !remote::is_passed_on(ctx) {
+            return match remote::pass_on(ctx, id.member).await {
+                Err(off) => copied::answer(ctx, jobs.as_deref(), action, id, off).await,
+                answered => answered,
+            };
         }
     }
     let jobs = jobs.ok_or_else(|| {
@@ -88,17 +102,15 @@ pub(crate) async fn answer(
             let secret = Secret { key: jobs.secret.of(ctx.caller.owner()) };
             Ok(Answer::json(StatusCode::OK, &secret))
         }
-        Action::CreateFile => batches::create_file(ctx, &jobs).await,
-        Action::ListFiles => batches::list(ctx, &jobs, Kind::File).await,
-        Action::GetFile | Action::FileContent => {
-            let is_content = action == Action::FileContent;
-            batches::get_file(ctx, &jobs, id_in(ctx.head.uri.path())?, is_content).await
-        }
-        Action::CreateBatch => batches::create_batch(ctx, &jobs).await,
-        Action::ListBatches => batches::list(ctx, &jobs, Kind::Batch).await,
+        Action::AllEvents => feed::of_here(ctx, &jobs).await,
+        Action::CreateFile => files::create(ctx, &jobs).await,
+        Action::GetFile => files::get(ctx, &jobs, id_in(ctx.head.uri.path())?).await,
+        Action::FileContent => files::content(ctx, &jobs, id_in(ctx.head.uri.path())?).await,
+        Action::DeleteFile => files::delete(ctx, &jobs, id_in(ctx.head.uri.path())?).await,
+        Action::CreateBatch => batches::create(ctx, &jobs).await,
         Action::GetBatch | Action::CancelBatch => {
             let cancels = action == Action::CancelBatch;
-            batches::get_batch(ctx, &jobs, id_in(ctx.head.uri.path())?, cancels).await
+            batches::get(ctx, &jobs, id_in(ctx.head.uri.path())?, cancels).await
         }
         _ => {
             let job = find(ctx, &jobs, id_in(ctx.head.uri.path())?).await?;
@@ -114,14 +126,25 @@ pub(crate) struct Secret {
     key: String,
 }
 
-/// Whether another gateway asks for what is kept here, and for nothing else.
-fn is_passed_on(ctx: &RequestContext<'_, '_>) -> bool {
-    ctx.head.extensions.get::<Acting>().is_some_and(|acting| acting.is_passed_on)
-}
-
-async fn one(ctx: &RequestContext<'_, '_>, jobs: &Jobs, action: Action, job: Job) -> Result<Answer, Refusal> {
+pub(super) async fn one(
+    ctx: &RequestContext<'_, '_>,
+    jobs: &Jobs,
+    action: Action,
+    job: Job,
+) -> Result<Answer, Refusal> {
+    // Others may run it since this member was off: whoever does stops it. One that is gone, too, learns of it later.
+    if action == Action::Cancel
+        && let Some(keeper) = jobs.keeper.get()
+        && let Some(holder) = keeper.holder(&job).await
+        && let Ok(answer) = remote::pass_on(ctx, holder).await
+    {
+        return Ok(answer);
+    }
     let changed = match action {
-        Action::Output => return output(ctx, jobs, &job).await,
+        Action::Output => {
+            let answer = jobs.store.answer(job.id).await.map_err(refused)?;
+            return output(ctx, &job, answer);
+        }
         Action::Cancel => jobs.store.cancel(job.id, now()).await,
         Action::Retry => jobs.store.retry(job.id, now()).await,
         _ => Ok(watched(ctx, jobs, job).await?),
@@ -131,7 +154,16 @@ async fn one(ctx: &RequestContext<'_, '_>, jobs: &Jobs, action: Action, job: Job
         Status::Succeeded => jobs.store.answer(job.id).await.map_err(refused)?,
         _ => None,
     };
-    let document = Prediction::of(&job, answer.as_ref()).json().get().to_owned();
+    document(ctx, &job, answer.as_ref())
+}
+
+/// The document of a job as an answer.
+pub(super) fn document(
+    ctx: &RequestContext<'_, '_>,
+    job: &Job,
+    answer: Option<&lineside_jobs::Answer>,
+) -> Result<Answer, Refusal> {
+    let document = Prediction::of(job, answer).json().get().to_owned();
     let room = ctx.shared().bodies.reserve(document.len())?;
     let answer = Answer::text(StatusCode::OK, "application/json", document).holding(room);
     Ok(Answer { compress: true, ..answer })
@@ -149,11 +181,15 @@ async fn watched(ctx: &RequestContext<'_, '_>, jobs: &Jobs, job: Job) -> Result<
 }
 
 /// The answer to the request that the job stands for, as it would have been at once.
-async fn output(ctx: &RequestContext<'_, '_>, jobs: &Jobs, job: &Job) -> Result<Answer, Refusal> {
+pub(super) fn output(
+    ctx: &RequestContext<'_, '_>,
+    job: &Job,
+    answer: Option<lineside_jobs::Answer>,
+) -> Result<Answer, Refusal> {
     if !job.status.is_final() {
         return Ok(submit::receipt(job));
     }
-    if let Some(answer) = jobs.store.answer(job.id).await.map_err(refused)? {
+    if let Some(answer) = answer {
         return as_it_was(ctx.shared(), answer);
     }
     let reason = job.attempts.last().map_or("its owner cancelled it", |last| last.reason.as_str());
@@ -176,13 +212,20 @@ pub(super) fn as_it_was(shared: &Arc<Shared>, answer: lineside_jobs::Answer) -> 
 /// The id in a path such as `/v1/predictions/ID/cancel`.
 fn id_in(path: &str) -> Result<JobId, Refusal> {
     let text = path.split('/').nth(3).unwrap_or_default();
-    batches::plain(text).parse().map_err(|error: lineside_jobs::InvalidJobId| {
+    files::plain(text).parse().map_err(|error: lineside_jobs::InvalidJobId| {
         Refusal::new(StatusCode::NOT_FOUND, "JOB_NOT_FOUND", error.to_string())
     })
 }
 
 /// The job, if the caller may see it.
-async fn find(ctx: &RequestContext<'_, '_>, jobs: &Jobs, id: JobId) -> Result<Job, Refusal> {
+pub(super) async fn find(ctx: &RequestContext<'_, '_>, jobs: &Jobs, id: JobId) -> Result<Job, Refusal> {
+    let id = match jobs.keeper.get() {
+        // This member may have taken over a job of another one.
+        Some(keeper) if id.member != jobs.member => {
+            keeper.here(id).await.map_err(refused)?.ok_or_else(gone)?
+        }
+        _ => id,
+    };
     let job = jobs.store.get(id).await.map_err(refused)?;
     job.filter(|job| ctx.caller.sees(job.owner)).ok_or_else(gone)
 }
@@ -193,8 +236,18 @@ pub(super) fn gone() -> Refusal {
     Refusal::new(StatusCode::GONE, "JOB_GONE", text)
 }
 
-fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
+pub(super) fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
     query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Where a list goes on.
+pub(super) fn cursor(query: &str) -> Result<Option<Position>, Refusal> {
+    let Some(cursor) = parameter(query, "cursor") else { return Ok(None) };
+    let position = cursor.split_once('.').and_then(|(created_at, number)| {
+        Some(Position { created_at: created_at.parse().ok()?, number: number.parse().ok()? })
+    });
+    let none = || Refusal::bad_request("cursor is none: take it from `next` of the list before");
+    position.map(Some).ok_or_else(none)
 }
 
 /// Which jobs a query asks for.
@@ -204,17 +257,7 @@ fn page(ctx: &RequestContext<'_, '_>) -> Result<Page, Refusal> {
         parameter(query, "limit").map(|limit| limit.parse().ok().filter(|limit| (1..=1000).contains(limit)));
     let limit = limit.unwrap_or(Some(LISTED));
     let count = limit.ok_or_else(|| Refusal::bad_request("limit must be a whole number from 1 to 1000"))?;
-    let behind = parameter(query, "cursor").map(|cursor| {
-        let (created_at, number) = cursor.split_once('.')?;
-        Some(Position { created_at: created_at.parse().ok()?, number: number.parse().ok()? })
-    });
-    let behind = match behind {
-        Some(None) => {
-            return Err(Refusal::bad_request("cursor is none: take it from `next` of the list before"));
-        }
-        Some(behind) => behind,
-        None => None,
-    };
+    let behind = cursor(query)?;
     let only: &'static [Status] = match parameter(query, "status") {
         None => &[],
         Some("starting") => &[Status::Delayed, Status::Waiting],
@@ -235,26 +278,27 @@ fn page(ctx: &RequestContext<'_, '_>) -> Result<Page, Refusal> {
 /// `GET /v1/predictions`: those of all gateways that answer.
 async fn list(ctx: &RequestContext<'_, '_>, jobs: Option<&Jobs>) -> Result<Answer, Refusal> {
     let page = page(ctx)?;
-    let (mut found, missing) = if is_passed_on(ctx) {
-        (Vec::new(), Vec::new())
-    } else {
-        remote::lists(ctx, jobs.map(|jobs| jobs.member)).await
-    };
+    let target = ctx.head.uri.path_and_query().map_or("/", |target| target.as_str());
+    let Lists { mut found, missing, mut brokers, mut engines } =
+        remote::lists(ctx, jobs.map(|jobs| jobs.member), target).await;
     if let Some(jobs) = jobs {
+        brokers.extend(brokers::of_here(ctx, jobs));
+        engines.extend(copied::of_here(ctx, jobs));
         let own = jobs.store.list(page).await.map_err(refused)?;
         found.extend(own.iter().map(|job| (Position::of(job), Prediction::of(job, None).json())));
     }
     found.sort_by_key(|(position, _)| std::cmp::Reverse(*position));
+    copied::unite(&mut found);
     let next = found.get(page.count as usize - 1).map(|(last, _)| next_page(ctx, *last));
     found.truncate(page.count as usize);
     let results = found.into_iter().map(|(_, job)| job).collect();
-    let list = Predictions { previous: None, next, results, missing };
+    let list = Predictions { previous: None, next, results, missing, engines, brokers };
     Ok(Answer { compress: true, ..Answer::json(StatusCode::OK, &list) })
 }
 
 /// The same list behind this job.
-fn next_page(ctx: &RequestContext<'_, '_>, Position { created_at, number }: Position) -> String {
-    let mut next = format!("/v1/predictions?cursor={created_at}.{number}");
+fn next_page(ctx: &RequestContext<'_, '_>, last: Position) -> String {
+    let mut next = format!("/v1/predictions?cursor={last}");
     let query = ctx.head.uri.query().unwrap_or_default();
     for pair in query.split('&').filter(|pair| pair.starts_with("limit=") || pair.starts_with("status=")) {
         next.push('&');

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream;
-use http::{HeaderName, Request, StatusCode};
+use http::{HeaderMap, HeaderName, Request, Response, StatusCode};
 use serde::Deserialize;
 
 use super::{Acting, replay};
@@ -32,10 +32,15 @@ struct Follower {
     is_over: bool,
 }
 
+/// What a client of events has seen last; nothing, where it begins.
+pub(super) fn last_seen(headers: &HeaderMap) -> &str {
+    headers.get(LAST_EVENT_ID).and_then(|id| id.to_str().ok()).unwrap_or_default()
+}
+
 /// `GET /v1/predictions/{id}/events`.
-pub(super) fn answer(ctx: &RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(super) async fn answer(ctx: &RequestContext<'_, '_>) -> Result<Answer, Refusal> {
     let path = ctx.head.uri.path().trim_end_matches('/').trim_end_matches("/events");
-    let last = ctx.head.headers.get(LAST_EVENT_ID).and_then(|id| id.to_str().ok()).unwrap_or_default();
+    let last = last_seen(&ctx.head.headers);
     let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.';
     if !last.bytes().all(is_word) {
         return Err(Refusal::bad_request("Last-Event-ID is not that of an event of this job"));
@@ -47,29 +52,48 @@ pub(super) fn answer(ctx: &RequestContext<'_, '_>) -> Result<Answer, Refusal> {
         revision: last.to_owned(),
         is_over: false,
     };
+    if !last.is_empty() && follower.has_seen_the_end().await {
+        // Browsers connect again after the end, and would have the last event for ever: this status ends that.
+        return Ok(Answer::text(StatusCode::NO_CONTENT, "text/event-stream", Bytes::new()));
+    }
     Ok(Answer::events(stream::unfold(follower, |mut follower| async move {
         let event = follower.next().await?;
         Some((event.into(), follower))
     })))
 }
 
+/// A document on one line, and what it says of its job; nothing, where it is none.
+fn read(answered: &Response<Bytes>) -> (String, Option<Head>) {
+    // Nothing in a document needs the ends of its lines.
+    let text = String::from_utf8_lossy(answered.body()).replace(['\r', '\n'], " ");
+    let head = serde_json::from_str::<Head>(&text).ok().filter(|_| answered.status() == StatusCode::OK);
+    (text, head)
+}
+
 impl Follower {
+    /// The document, as soon as it is not the last one that the client has, and after this time in any case.
+    async fn ask(&self, wait_ms: u64) -> Option<Response<Bytes>> {
+        let target = format!("{}?after={}&wait_ms={wait_ms}", self.path, self.revision);
+        let request = Request::builder().uri(target).body(Bytes::new()).ok()?;
+        replay::send(&self.gateway, &self.acting, request).await.ok()
+    }
+
+    async fn has_seen_the_end(&self) -> bool {
+        let head = self.ask(0).await.and_then(|answered| read(&answered).1);
+        head.is_some_and(|head| head.completed_at.is_some() && head.revision == self.revision)
+    }
+
     /// The next event or comment; `None` at the end.
     async fn next(&mut self) -> Option<String> {
         if self.is_over {
             return None;
         }
-        let Self { path, revision, .. } = self;
-        let target = format!("{path}?after={revision}&wait_ms={COMMENT_EVERY_MS}");
-        let request = Request::builder().uri(target).body(Bytes::new()).ok()?;
         let answered = tokio::select! {
-            answered = replay::send(&self.gateway, &self.acting, request) => answered.ok()?,
+            answered = self.ask(COMMENT_EVERY_MS) => answered?,
             // The client comes again, to another gateway, and says what it has seen last.
             () = self.gateway.leaving.cancelled() => return None,
         };
-        // Nothing in a document needs the ends of its lines.
-        let text = String::from_utf8_lossy(answered.body()).replace(['\r', '\n'], " ");
-        let head = serde_json::from_str::<Head>(&text).ok().filter(|_| answered.status() == StatusCode::OK);
+        let (text, head) = read(&answered);
         let Some(Head { revision, completed_at }) = head else {
             self.is_over = true;
             return Some(format!("event: error\ndata: {text}\n\n"));

@@ -9,10 +9,15 @@
 //! have a thread and connections of their own, and start while the cluster has nothing better to do.
 
 mod access;
+mod answers;
 mod batches;
+mod brokers;
+mod copied;
 mod document;
 mod endpoints;
 mod events;
+pub(crate) mod feed;
+mod files;
 mod options;
 pub(crate) mod remote;
 pub(crate) mod replay;
@@ -20,7 +25,6 @@ pub(crate) mod rpc;
 pub(crate) mod run;
 mod settings;
 mod submit;
-mod time;
 mod webhook;
 
 use std::{
@@ -30,9 +34,21 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use lineside_jobs::{Job, JobId, JobStore, Limits, Owner, SqliteStore, StoreError, UnixMs};
-use lineside_wire::NodeId;
-use tokio::{sync::broadcast::error::RecvError, time::Instant};
+use lineside_brokers::{BrokerStatus, Brokers};
+use lineside_jobs::{
+    EngineStatus, Job, JobId, JobStore, Keeper, Limits, NatsConfig, Owner, SqliteStore, StoreError, UnixMs,
+};
+use lineside_wire::{ClusterId, NodeId};
+use tokio::{
+    sync::{
+        SetOnce,
+        broadcast::{
+            Receiver,
+            error::{RecvError, TryRecvError},
+        },
+    },
+    time::Instant,
+};
 
 pub(crate) use access::Acting;
 pub(crate) use batches::NewBatch;
@@ -44,12 +60,23 @@ pub(crate) use submit::{Create, later};
 /// The jobs that this gateway has taken.
 pub struct Jobs {
     store: Arc<dyn JobStore>,
+    /// The same one, for whoever keeps copies of its jobs.
+    disk: Arc<SqliteStore>,
+    /// Keeps these copies, once the settings name servers for them.
+    keeper: SetOnce<Keeper>,
+    cluster: ClusterId,
     member: NodeId,
     config: ArcSwap<JobsConfig>,
     /// Names of requests that are being stored just now.
     storing: Mutex<BTreeSet<(Owner, String)>>,
+    /// Changes that were counted, and those that were not.
+    counted: Mutex<(u64, Receiver<Arc<Job>>)>,
     /// What webhooks are signed with.
     secret: webhook::Secret,
+    /// Whom those with HTTPS trust.
+    tls: webhook::Tls,
+    /// Where requests come from beside HTTP.
+    brokers: Brokers,
 }
 
 impl Jobs {
@@ -57,7 +84,12 @@ impl Jobs {
     ///
     /// # Errors
     /// The directory cannot be used.
-    pub fn open(directory: &Path, member: NodeId, config: JobsConfig) -> Result<Arc<Self>, StoreError> {
+    pub fn open(
+        directory: &Path,
+        (cluster, member): (ClusterId, NodeId),
+        config: JobsConfig,
+        brokers: Brokers,
+    ) -> Result<Arc<Self>, StoreError> {
         let limits = Limits {
             jobs_max: config.count_max.into(),
             bytes_max: config.bytes_max,
@@ -65,22 +97,88 @@ impl Jobs {
             results_for: config.keep_results,
             failures_for: config.keep_failures,
         };
-        let store = SqliteStore::open(directory, member, limits, now())?;
+        let store = Arc::new(SqliteStore::open(directory, member, limits, now())?);
         let key = config.webhook_key.clone().unwrap_or_else(|| directory.join("webhook.key"));
         let secret = webhook::Secret::open(&key)
             .map_err(|error| StoreError::Broken(format!("{}: {error}", key.display())))?;
+        let keeper = SetOnce::new();
+        if let Some(nats) = config.copied_to() {
+            // Servers that members run and that never had a job may never have worked: nothing is refused for want of them.
+            let have_worked = nats.members.is_empty() || store.was_copied();
+            let named = Keeper::new(Arc::clone(&store), cluster, nats);
+            if have_worked {
+                named.begin();
+            }
+            drop(keeper.set(named));
+        }
         Ok(Arc::new(Self {
-            store: Arc::new(store),
+            counted: Mutex::new((0, store.changes())),
+            store: Arc::clone(&store) as Arc<dyn JobStore>,
+            disk: store,
+            keeper,
+            cluster,
             member,
             config: ArcSwap::from_pointee(config),
             storing: Mutex::default(),
             secret,
+            tls: webhook::Tls::default(),
+            brokers,
         }))
     }
 
     /// Puts those settings in force that can change while jobs run.
     pub(crate) fn reload(&self, config: JobsConfig) {
+        if !config.is_copied()
+            && self.config.load().is_copied()
+            && let Some(keeper) = self.keeper.get()
+        {
+            keeper.let_go();
+            tracing::warn!(
+                "jobs.engine names nobody any more: jobs are on this machine's disk alone, and those run that waited for the \
+                 servers"
+            );
+        }
+        if !self.keeper.initialized()
+            && let Some(servers) = config.copied_to()
+        {
+            self.copy_to(servers);
+        }
         self.config.store(Arc::new(config));
+    }
+
+    /// Copies jobs to these servers: from their first answer on, where there were none before. Those that wait are copied,
+    /// too.
+    pub fn copy_to(&self, servers: NatsConfig) {
+        if let Some(keeper) = self.keeper.get() {
+            return keeper.change(servers);
+        }
+        let keeper = Keeper::new(Arc::clone(&self.disk), self.cluster, servers);
+        // Settings are put in force by one after the other.
+        drop(self.keeper.set(keeper));
+    }
+
+    /// How it stands with each broker.
+    pub fn brokers(&self) -> Vec<BrokerStatus> {
+        self.brokers.status()
+    }
+
+    /// How it stands with the servers that keep copies of jobs, where the settings name some.
+    pub fn engine(&self) -> Option<EngineStatus> {
+        // One that nobody needs any more is there until the next start.
+        self.keeper.get().filter(|_| self.config.load().is_copied()).map(Keeper::status)
+    }
+
+    /// Grows with every change of a job that is kept here.
+    pub(crate) fn changes(&self) -> u64 {
+        let mut counted = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
+        let (count, changes) = &mut *counted;
+        loop {
+            match changes.try_recv() {
+                Ok(_) => *count += 1,
+                Err(TryRecvError::Lagged(missed)) => *count += missed,
+                Err(TryRecvError::Empty | TryRecvError::Closed) => return *count,
+            }
+        }
     }
 
     /// Waits until a job is as it is wanted, until the deadline at most. Gives it as it is then; `None` where there is none.

@@ -3,12 +3,17 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
+use lineside_jobs::UnixMs;
 
-use crate::errors::Refusal;
+use crate::{errors::Refusal, rfc3339};
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const CANCEL_AFTER: HeaderName = HeaderName::from_static("cancel-after");
+const NOT_BEFORE: HeaderName = HeaderName::from_static("not-before");
+const PRIORITY: HeaderName = HeaderName::from_static("x-priority");
+const WEBHOOK: HeaderName = HeaderName::from_static("webhook");
+const WEBHOOK_EVENTS: HeaderName = HeaderName::from_static("webhook-events-filter");
 
 /// Tells a client that its wish for a job was followed (RFC 7240).
 pub(super) const APPLIED: (HeaderName, HeaderValue) =
@@ -18,7 +23,7 @@ pub(super) const APPLIED: (HeaderName, HeaderValue) =
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Longest name that a caller gives a request.
-const KEY_BYTES_MAX: usize = 255;
+pub(super) const KEY_BYTES_MAX: usize = 255;
 
 /// The header `Prefer` (RFC 7240), as far as it is about jobs. What it does not say, or what is none, is no error: it is a
 /// preference.
@@ -51,11 +56,63 @@ impl Preference {
     }
 }
 
+/// What else the head of a request says of its job. Any job can have it; only some bodies have a place for it.
+#[derive(Debug, Default)]
+pub(super) struct JobHeaders {
+    /// `Idempotency-Key`.
+    pub(super) idempotency_key: Option<String>,
+    /// `Cancel-After`: after how long it is cancelled, if it has not ended.
+    pub(super) cancel_after: Option<Duration>,
+    /// `Not-Before`: it does not run before.
+    pub(super) scheduled_at: Option<UnixMs>,
+    /// `X-Priority`: 1 is the highest, as in mails.
+    pub(super) priority: Option<u8>,
+    /// `Webhook`: who is told of it.
+    pub(super) webhook: Option<String>,
+    /// `Webhook-Events-Filter`: of what.
+    pub(super) webhook_events: Option<Vec<String>>,
+}
+
+impl JobHeaders {
+    /// # Errors
+    /// One of them is there, and none; the text says which.
+    pub(super) fn of(headers: &HeaderMap) -> Result<Self, Refusal> {
+        let text =
+            |name: &HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default().trim());
+        let priority = text(&PRIORITY).map(|text| {
+            let priority = text.parse().ok().filter(|priority| *priority > 0);
+            priority.ok_or_else(|| {
+                Refusal::bad_request("X-Priority must be a number from 1, the highest, to 255")
+            })
+        });
+        Ok(Self {
+            idempotency_key: idempotency_key(headers)?,
+            cancel_after: text(&CANCEL_AFTER).map(|text| duration("Cancel-After", text)).transpose()?,
+            scheduled_at: text(&NOT_BEFORE).map(|text| moment("Not-Before", text)).transpose()?,
+            priority: priority.transpose()?,
+            webhook: text(&WEBHOOK).map(ToOwned::to_owned),
+            webhook_events: text(&WEBHOOK_EVENTS)
+                .map(|events| events.split(',').map(|event| event.trim().to_owned()).collect()),
+        })
+    }
+}
+
+/// A moment such as `2026-12-24T06:00:00Z`; a number alone is seconds since 1970.
+///
+/// # Errors
+/// It is none; the text names what it stands for.
+pub(super) fn moment(what: &str, text: &str) -> Result<UnixMs, Refusal> {
+    let seconds = text.parse::<u32>().ok().map(|seconds| u64::from(seconds) * 1000);
+    seconds.or_else(|| rfc3339::parse(text)).ok_or_else(|| {
+        Refusal::bad_request(format!("{what} must be a moment, for example 2026-12-24T06:00:00Z"))
+    })
+}
+
 /// The name that the caller gives its request, with or without quotes.
 ///
 /// # Errors
 /// It is there, and none.
-pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
+fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
     let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
     let text = value.to_str().unwrap_or_default().trim();
     let text = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
@@ -66,20 +123,11 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Ref
     Ok(Some(text.to_owned()))
 }
 
-/// After how long the job is cancelled, if it has not ended.
-///
-/// # Errors
-/// It is there, and no time.
-pub(super) fn cancel_after(headers: &HeaderMap) -> Result<Option<Duration>, Refusal> {
-    let value = headers.get(CANCEL_AFTER);
-    value.map(|value| time("Cancel-After", value.to_str().unwrap_or_default())).transpose()
-}
-
 /// A time such as `90s`, `6m` or `1h30m`; a number alone is seconds.
 ///
 /// # Errors
 /// It is none; the text names what it stands for.
-pub(super) fn time(what: &str, text: &str) -> Result<Duration, Refusal> {
+pub(super) fn duration(what: &str, text: &str) -> Result<Duration, Refusal> {
     let read = || {
         let mut rest = text.trim();
         if let Ok(seconds) = rest.parse::<u32>() {
@@ -155,8 +203,22 @@ mod tests {
     }
 
     #[test]
+    fn every_wish_for_a_job_has_a_header() {
+        let of = |name: HeaderName, value: &str| JobHeaders::of(&headers(name, value));
+        let at = of(NOT_BEFORE, "1970-01-01T00:00:07Z").ok().and_then(|headers| headers.scheduled_at);
+        assert_eq!(at, Some(7000));
+        assert_eq!(of(NOT_BEFORE, "7").ok().and_then(|headers| headers.scheduled_at), Some(7000));
+        assert_eq!(of(PRIORITY, "1").ok().and_then(|headers| headers.priority), Some(1));
+        let events = of(WEBHOOK_EVENTS, "start, completed").ok().and_then(|headers| headers.webhook_events);
+        assert_eq!(events, Some(vec!["start".to_owned(), "completed".to_owned()]));
+        for (name, wrong) in [(NOT_BEFORE, "soon"), (PRIORITY, "0"), (PRIORITY, "high"), (CANCEL_AFTER, "")] {
+            assert!(of(name, wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
     fn times_have_units_and_are_not_nothing() {
-        let seconds = |text: &str| time("it", text).ok().map(|time| time.as_secs());
+        let seconds = |text: &str| duration("it", text).ok().map(|time| time.as_secs());
         assert_eq!(["90s", "6m", "1h30m", "45"].map(seconds), [Some(90), Some(360), Some(5400), Some(45)]);
         for wrong in ["", "0s", "soon", "5 m", "-1s", "m", "99999999999999s", "1ä"] {
             assert_eq!(seconds(wrong), None, "{wrong}");

@@ -44,6 +44,11 @@ pub(crate) async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>) {
         return;
     }
     gateway.cluster.in_background();
+    if let Some(keeper) = jobs.keeper.get()
+        && let Err(error) = keeper.hold().await
+    {
+        tracing::error!(%error, "jobs may run that others have taken over: their store fails");
+    }
     let work = JobRuns { gateway: Arc::clone(&gateway), jobs: Arc::clone(&jobs), running: Arc::default() };
     let runner = match Runner::new(Arc::clone(&jobs.store), Arc::new(work)) {
         Ok(runner) => runner,
@@ -66,11 +71,17 @@ pub(crate) async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>) {
             }
         }
     };
+    let copied = async { jobs.keeper.wait().await.run().await };
     tokio::select! {
-        () = webhook::tell(&jobs) => {}
+        () = webhook::tell(&gateway.shared, &jobs) => {}
         () = runner.run(stopped) => {}
         () = out_of_time => tracing::warn!("jobs still ran at the end of drain_within: they run again after the next start"),
         () = revocations => {}
+        () = jobs.brokers.run(&jobs.store, &gateway.leaving) => {}
+        () = copied => {}
+    }
+    if let Some(keeper) = jobs.keeper.get() {
+        keeper.finish().await;
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use lineside_jobs::{EngineSecret, NatsConfig, Password, check_servers};
+
 /// How jobs are kept and run: the section `[jobs]` of the settings file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobsConfig {
@@ -23,6 +25,87 @@ pub struct JobsConfig {
     pub webhook_hosts: Vec<String>,
     /// The file with what webhooks are signed by; `None` is one beside the jobs.
     pub webhook_key: Option<PathBuf>,
+    /// The file with the authorities that webhooks with HTTPS trust; `None` is that of the system.
+    pub webhook_ca: Option<PathBuf>,
+    /// Members that run servers which keep copies of jobs, in the order of their numbers. Without any, and without `nats`,
+    /// jobs are on this machine's disk alone.
+    pub engine: Vec<String>,
+    /// What lets members into these servers.
+    pub engine_secret: Option<EngineSecret>,
+    /// NATS servers of the plant that keep copies of jobs.
+    pub nats: Vec<String>,
+    /// The file with the password of the user in their addresses.
+    pub nats_password_file: Option<PathBuf>,
+    /// The file with the authorities that connections to them trust; `None` is that of the system.
+    pub nats_ca: Option<PathBuf>,
+    /// Whether jobs are refused while they cannot be copied.
+    pub nats_required: bool,
+    /// How long a member gives no sign of life before others take over its jobs.
+    pub takeover_after: Duration,
+}
+
+impl JobsConfig {
+    /// # Errors
+    /// These servers cannot keep copies of jobs: which setting is wrong, and why.
+    pub fn check(&self) -> Result<(), (&'static str, String)> {
+        check_servers(&self.nats).map_err(|why| ("jobs.nats", why))?;
+        check_members(&self.engine).map_err(|why| ("jobs.engine", why))?;
+        let why = match (&*self.engine, &*self.nats, &self.engine_secret) {
+            ([], ..) | (_, [], Some(_)) => return Ok(()),
+            (_, [], None) => {
+                "it is set without jobs.engine_secret: `lineside jobs engine add` sets both everywhere"
+            }
+            (_, [_, ..], _) => "jobs.nats names other servers for the same: one of the two is enough",
+        };
+        Err(("jobs.engine", why.to_owned()))
+    }
+
+    /// Whether there are servers that keep copies of jobs.
+    pub(super) fn is_copied(&self) -> bool {
+        !self.engine.is_empty() || !self.nats.is_empty()
+    }
+
+    /// These servers, if there are some. To those that members run, the way is opened later.
+    pub(super) fn copied_to(&self) -> Option<NatsConfig> {
+        if !self.engine.is_empty() {
+            return self.copied_through(&[]);
+        }
+        (!self.nats.is_empty()).then(|| NatsConfig {
+            servers: self.nats.clone(),
+            members: Vec::new(),
+            password: self.nats_password_file.clone().map(Password::File),
+            ca_file: self.nats_ca.clone(),
+            is_required: self.nats_required,
+            takeover_after: self.takeover_after,
+        })
+    }
+
+    /// The servers of `engine`, each reached through a port of its own on this machine's loopback, in the same order; for
+    /// [`Jobs::copy_to`](super::Jobs::copy_to). `None`: members run none.
+    pub fn copied_through(&self, ports: &[u16]) -> Option<NatsConfig> {
+        (!self.engine.is_empty()).then(|| NatsConfig {
+            servers: ports.iter().copied().map(NatsConfig::forwarded).collect(),
+            members: self.engine.clone(),
+            password: self.engine_secret.clone().map(Password::Value),
+            ca_file: None,
+            is_required: self.nats_required,
+            takeover_after: self.takeover_after,
+        })
+    }
+}
+
+/// Whether these members can keep copies of jobs for all.
+fn check_members(members: &[String]) -> Result<(), String> {
+    let is_twice = |(at, name)| members[..at].contains(name);
+    let why = match members.len() {
+        0 | 1 | 3 | 5 if !members.iter().enumerate().any(is_twice) => return Ok(()),
+        2 => {
+            "two members cannot outvote a failure: name a third one, which may be any PC and needs no models"
+        }
+        0 | 1 | 3 | 5 => "it names a member twice",
+        _ => "name one, three or five members",
+    };
+    Err(why.to_owned())
 }
 
 impl Default for JobsConfig {
@@ -38,6 +121,44 @@ impl Default for JobsConfig {
             run_max: Duration::from_secs(3600),
             webhook_hosts: Vec::new(),
             webhook_key: None,
+            webhook_ca: None,
+            engine: Vec::new(),
+            engine_secret: None,
+            nats: Vec::new(),
+            nats_password_file: None,
+            nats_ca: None,
+            nats_required: true,
+            takeover_after: Duration::from_secs(60),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(members: &[&str], secret: Option<EngineSecret>, nats: &[&str]) -> Result<(), String> {
+        let all = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
+        let (engine, nats) = (all(members), all(nats));
+        let config = JobsConfig { engine, engine_secret: secret, nats, ..JobsConfig::default() };
+        config.check().map_err(|(setting, why)| format!("{setting}: {why}"))
+    }
+
+    #[test]
+    fn one_three_or_five_members_keep_copies_with_a_secret_and_without_other_servers() {
+        let secret = || Some(EngineSecret::random());
+        for members in [&[][..], &["press"], &["press", "weld", "paint"], &["a", "b", "c", "d", "e"]] {
+            assert_eq!(check(members, secret(), &[]), Ok(()), "{members:?}");
+        }
+        for (members, secret, nats, part) in [
+            (&["press", "weld"][..], secret(), &[][..], "a third one"),
+            (&["a", "b", "c", "d"], secret(), &[], "one, three or five"),
+            (&["press", "weld", "press"], secret(), &[], "twice"),
+            (&["press"], None, &[], "lineside jobs engine add"),
+            (&["press"], secret(), &["nats://a.lan"], "one of the two"),
+        ] {
+            let why = check(members, secret, nats).expect_err("it is wrong");
+            assert!(why.starts_with("jobs.engine: ") && why.contains(part), "{why}");
         }
     }
 }

@@ -15,17 +15,19 @@ use tokio::time::Instant;
 use super::{
     Jobs, Storing,
     document::{self, Prediction},
-    endpoints, now,
-    options::{self, APPLIED, Preference},
-    time, webhook,
+    endpoints, files, now,
+    options::{self, APPLIED, JobHeaders, KEY_BYTES_MAX, Preference},
+    webhook,
 };
 use crate::{
     answer::Answer,
-    auth::Permission,
+    aside,
+    auth::{Caller, Permission},
     errors::{Refusal, unknown_model},
     head, oip,
     request_context::RequestContext,
     route::{Operation, Route, Target},
+    shared::Shared,
     text,
 };
 
@@ -34,6 +36,9 @@ const LOOK_AGAIN: HeaderValue = HeaderValue::from_static("1");
 
 /// When there may be room again in a store that is full: results expire all the time.
 const FULL_RETRY: Duration = Duration::from_secs(60);
+
+/// When the servers with the copies may work again: an election takes a few seconds.
+const COPIES_RETRY: Duration = Duration::from_secs(5);
 
 /// A request that its client wants to be done later.
 pub(crate) struct Later {
@@ -56,18 +61,18 @@ impl Later {
         target: Option<&Target<'_>>,
     ) -> Result<Answer, Refusal> {
         let Self { jobs, wait } = self;
-        let headers = &ctx.head.headers;
-        let key = options::idempotency_key(headers)?;
-        let cancel_after = options::cancel_after(headers)?;
-        let _storing = begin(ctx, &jobs, key.as_deref())?;
+        let headers = JobHeaders::of(&ctx.head.headers)?;
+        let webhook = webhook(&jobs, headers.webhook, headers.webhook_events.as_deref())?;
+        let _storing = begin(ctx, &jobs, headers.idempotency_key.as_deref())?;
         let (body, _room) = ctx.body().await?;
         let json_length = head::json_length(&ctx.head.headers, body.len())?;
-        let probe = Probe::of(&body[..json_length.unwrap_or(body.len())]);
+        let json = body.slice(..json_length.unwrap_or(body.len()));
+        let probe = aside::run(json.len(), move || Probe::of(&json).owned()).await;
         let (model, version) = match target {
             Some(target) => (&*target.model, target.version.as_deref()),
             None => (probe.model()?, None),
         };
-        check_model(ctx, model, version)?;
+        Scope::of(ctx).model(model, version)?;
         let path = ctx.head.uri.path_and_query().map_or("/", |path| path.as_str());
         let request = Request {
             method: ctx.head.method.to_string(),
@@ -79,11 +84,13 @@ impl Later {
             owner: ctx.caller.owner(),
             model: model.to_owned(),
             version: version.map(ToOwned::to_owned),
-            priority: probe.priority(),
-            cancel_at: cancel_after.map(after),
-            idempotency_key: key,
             request,
-            ..NewJob::default()
+            priority: probe.priority().or(headers.priority).unwrap_or_default(),
+            scheduled_at: headers.scheduled_at,
+            cancel_at: headers.cancel_after.map(after),
+            idempotency_key: headers.idempotency_key,
+            webhook,
+            part_of: None,
         };
         let job = store(&jobs, job, wait).await?;
         if job.status.is_final()
@@ -121,16 +128,37 @@ fn begin<'a>(
     })
 }
 
-/// Whether the caller may run this model, and the cluster has it. One that does not serve now is waited for.
-fn check_model(
-    ctx: &RequestContext<'_, '_>,
-    name: &str,
-    version: Option<&str>,
-) -> Result<ModelInfo, Refusal> {
-    ctx.may(Permission::Infer, Some(name))?;
-    let models = ctx.cluster().models();
-    let found = oip::find(&models, name, version);
-    Ok(found.map_err(|_| unknown_model(name, version))?.clone())
+/// Who hands in jobs, and what the cluster has: all that decides whether a request can become one.
+pub(super) struct Scope {
+    shared: Arc<Shared>,
+    caller: Caller,
+    models: Arc<[ModelInfo]>,
+}
+
+impl Scope {
+    pub(super) fn of(ctx: &RequestContext<'_, '_>) -> Self {
+        Self { shared: Arc::clone(ctx.shared()), caller: ctx.caller.clone(), models: ctx.cluster().models() }
+    }
+
+    /// The model, if the caller may run it. One that does not serve now is waited for.
+    fn model(&self, name: &str, version: Option<&str>) -> Result<&ModelInfo, Refusal> {
+        self.shared.may(&self.caller, Permission::Infer, Some(name))?;
+        Ok(oip::find(&self.models, name, version).map_err(|_| unknown_model(name, version))?)
+    }
+}
+
+/// Who is told of a job, if the settings list its host.
+fn webhook(jobs: &Jobs, url: Option<String>, events: Option<&[String]>) -> Result<Option<Webhook>, Refusal> {
+    /// Those that Replicate's clients name. Models here write no logs, and their output comes at once.
+    const EVENTS: [&str; 4] = ["start", "output", "logs", "completed"];
+    let Some(url) = url else { return Ok(None) };
+    webhook::check(&url, jobs)?;
+    if let Some(unknown) = events.into_iter().flatten().find(|event| !EVENTS.contains(&event.as_str())) {
+        let text = format!("webhook_events_filter: {unknown:?} is no event: there are start and completed");
+        return Err(Refusal::bad_request(text));
+    }
+    let wants = |event: &str| events.is_none_or(|events| events.iter().any(|one| one == event));
+    Ok(Some(Webhook { at_start: wants("start"), at_end: wants("completed"), url, broker: None }))
 }
 
 /// Stores a job, and waits for its end as long as its client wants to.
@@ -162,6 +190,12 @@ pub(super) fn refused(error: StoreError) -> Refusal {
         reused @ StoreError::KeyReused(_) => {
             Refusal::new(StatusCode::UNPROCESSABLE_ENTITY, "IDEMPOTENCY_KEY_REUSED", reused.to_string())
         }
+        StoreError::Unavailable(why) => {
+            let text = format!(
+                "no copy of the job can be kept: {why}; the same request without Prefer: respond-async is served"
+            );
+            Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "COPIES_UNAVAILABLE", text).retry_in(COPIES_RETRY)
+        }
         broken @ (StoreError::Stale { .. } | StoreError::Broken(_)) => {
             tracing::error!(error = %broken, "the store of jobs fails");
             unavailable("STORE_BROKEN", broken.to_string())
@@ -189,6 +223,11 @@ impl<'a> Probe<'a> {
         serde_json::from_slice(body).unwrap_or_default()
     }
 
+    fn owned(self) -> Probe<'static> {
+        let model = self.model.map(|model| Cow::Owned(model.into_owned()));
+        Probe { model, parameters: self.parameters }
+    }
+
     fn model(&self) -> Result<&str, Refusal> {
         self.model.as_deref().ok_or_else(|| {
             Refusal::bad_request(
@@ -198,9 +237,8 @@ impl<'a> Probe<'a> {
     }
 
     /// As the Open Inference Protocol has it in the parameters of a request, 1 the highest.
-    fn priority(&self) -> u8 {
-        let named = self.parameters.as_ref().and_then(|parameters| parameters.priority.as_u64());
-        named.and_then(|priority| priority.try_into().ok()).unwrap_or_default()
+    fn priority(&self) -> Option<u8> {
+        self.parameters.as_ref()?.priority.as_u64()?.try_into().ok()
     }
 }
 
@@ -250,34 +288,30 @@ struct Wanted {
     model: String,
     version: Option<String>,
     request: Request,
-    priority: u8,
+    priority: Option<u8>,
 }
 
 impl Create {
-    /// The webhook, if the settings list its host.
-    fn webhook(&self, jobs: &Jobs) -> Result<Option<Webhook>, Refusal> {
-        let Some(url) = &self.webhook else { return Ok(None) };
-        webhook::check(url, jobs)?;
-        let wants = |event: &str| {
-            self.webhook_events_filter.as_ref().is_none_or(|events| events.iter().any(|one| one == event))
-        };
-        Ok(Some(Webhook { url: url.clone(), at_start: wants("start"), at_end: wants("completed") }))
-    }
-
     /// The request, by its path or by the inputs of a model.
-    fn wanted(&self, ctx: &RequestContext<'_, '_>, target: Option<&Target<'_>>) -> Result<Wanted, Refusal> {
+    fn wanted(
+        &self,
+        scope: &Scope,
+        target: Option<&Target<'_>>,
+        uploaded: Option<Bytes>,
+    ) -> Result<Wanted, Refusal> {
         match (&self.url, &self.input) {
-            (Some(url), None) => by_path(ctx, url, self.body.as_deref()),
-            (None, Some(input)) => self.by_input(ctx, target, input),
+            (Some(url), None) => by_path(scope, url, self.body.as_deref()),
+            (None, Some(input)) => self.by_input(scope, target, input, uploaded),
             _ => Err(Refusal::bad_request("there must be either `input`, or `url` with a `body`")),
         }
     }
 
     fn by_input(
         &self,
-        ctx: &RequestContext<'_, '_>,
+        scope: &Scope,
         target: Option<&Target<'_>>,
         input: &RawValue,
+        uploaded: Option<Bytes>,
     ) -> Result<Wanted, Refusal> {
         let of_path = target.map(|target| target.model.to_string());
         let named = of_path.or_else(|| self.version.clone()).or_else(|| self.model.clone());
@@ -288,8 +322,7 @@ impl Create {
             Some((name, version)) => (name, Some(version)),
             None => (named, None),
         };
-        let model = check_model(ctx, name, version)?;
-        let (call, media, body) = match image(&model, input)? {
+        let (call, media, body) = match image(scope.model(name, version)?, input, uploaded)? {
             Some((media, image)) => ("predict", media, image),
             None => ("generate", "application/json".to_owned(), Bytes::from(input.get().to_owned())),
         };
@@ -298,7 +331,7 @@ impl Create {
             None => format!("/v2/models/{name}/{call}"),
         };
         let version = version.map(ToOwned::to_owned);
-        Ok(Wanted { model: name.to_owned(), version, request: post(path, media, body), priority: 0 })
+        Ok(Wanted { model: name.to_owned(), version, request: post(path, media, body), priority: None })
     }
 }
 
@@ -308,13 +341,14 @@ fn post(target: String, media: String, body: Bytes) -> Request {
 }
 
 /// One request of a batch.
-pub(super) fn part(ctx: &RequestContext<'_, '_>, url: &str, body: &RawValue) -> Result<NewJob, Refusal> {
-    let Wanted { model, version, request, priority } = by_path(ctx, url, Some(body))?;
-    Ok(NewJob { owner: ctx.caller.owner(), model, version, request, priority, ..NewJob::default() })
+pub(super) fn part(scope: &Scope, url: &str, body: &RawValue) -> Result<NewJob, Refusal> {
+    let Wanted { model, version, request, priority } = by_path(scope, url, Some(body))?;
+    let priority = priority.unwrap_or_default();
+    Ok(NewJob { owner: scope.caller.owner(), model, version, request, priority, ..NewJob::default() })
 }
 
 /// A request for one of the routes that run models.
-fn by_path(ctx: &RequestContext<'_, '_>, url: &str, body: Option<&RawValue>) -> Result<Wanted, Refusal> {
+fn by_path(scope: &Scope, url: &str, body: Option<&RawValue>) -> Result<Wanted, Refusal> {
     let uri: http::Uri =
         url.parse().map_err(|_| Refusal::bad_request("`url` is no path, such as /v2/models/add/infer"))?;
     let route = Route::find(&Method::POST, uri.path()).ok().filter(|route| route.operation.runs_model());
@@ -330,7 +364,7 @@ fn by_path(ctx: &RequestContext<'_, '_>, url: &str, body: Option<&RawValue>) -> 
         Some(target) => (&*target.model, target.version.as_deref()),
         None => (probe.model()?, None),
     };
-    check_model(ctx, model, version)?;
+    scope.model(model, version)?;
     let target = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
     let request = post(target, "application/json".to_owned(), Bytes::from(body.get().to_owned()));
     Ok(Wanted {
@@ -341,26 +375,47 @@ fn by_path(ctx: &RequestContext<'_, '_>, url: &str, body: Option<&RawValue>) -> 
     })
 }
 
-/// The image among the inputs, for a model that takes images: a data URI.
-fn image(model: &ModelInfo, input: &RawValue) -> Result<Option<(String, Bytes)>, Refusal> {
+/// What is said of an image among the inputs.
+fn said_image(input: &RawValue) -> Option<Cow<'_, str>> {
     #[derive(Deserialize)]
     struct Input<'a> {
         #[serde(default, borrow)]
         image: Option<Cow<'a, str>>,
     }
+    serde_json::from_str::<Input<'_>>(input.get()).ok()?.image
+}
+
+/// The image that a request names as a file: Replicate's client hands in files before.
+async fn uploaded(ctx: &RequestContext<'_, '_>, create: &Create) -> Result<Option<Bytes>, Refusal> {
+    let said = create.input.as_deref().and_then(said_image);
+    let id = said.as_deref().and_then(|image| image.strip_prefix("/v1/files/"));
+    match id {
+        Some(id) => files::read(ctx, "input.image", id).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// The image among the inputs, for a model that takes images: a data URI, or what was `uploaded`.
+fn image(
+    model: &ModelInfo,
+    input: &RawValue,
+    uploaded: Option<Bytes>,
+) -> Result<Option<(String, Bytes)>, Refusal> {
     if !model.tasks.contains(&Task::Predict) {
         return Ok(None);
     }
-    let Some(image) = serde_json::from_str::<Input<'_>>(input.get()).ok().and_then(|input| input.image)
-    else {
-        return Ok(None);
-    };
+    if let Some(image) = uploaded {
+        return Ok(Some(("application/octet-stream".to_owned(), image)));
+    }
+    let Some(image) = said_image(input) else { return Ok(None) };
     let read = || {
         let (media, data) = image.strip_prefix("data:")?.split_once(";base64,")?;
         Some((media.to_owned(), BASE64.decode(data).ok()?.into()))
     };
     read().map(Some).ok_or_else(|| {
-        Refusal::bad_request("input.image must be a data URI, such as data:image/png;base64,…")
+        Refusal::bad_request(
+            "input.image must be a data URI, such as data:image/png;base64,…, or a file that was handed in to /v1/files",
+        )
     })
 }
 
@@ -370,39 +425,45 @@ pub(super) async fn create(
     jobs: &Jobs,
     target: Option<&Target<'_>>,
 ) -> Result<Answer, Refusal> {
-    let headers = &ctx.head.headers;
-    let wait = Preference::of(headers).wait.unwrap_or_default();
-    let of_head = options::idempotency_key(headers)?;
-    let cancel_after = options::cancel_after(headers)?;
+    let wait = Preference::of(&ctx.head.headers).wait.unwrap_or_default();
+    let headers = JobHeaders::of(&ctx.head.headers)?;
     let (body, _room) = ctx.json().await?;
     let create: Create = serde_json::from_slice(&body)
         .map_err(|error| text::or_encoding(&body, oip::invalid(format!("the body is no job: {error}"))))?;
-    let key = of_head.or_else(|| create.idempotency_key.clone());
+    let own = create.idempotency_key.clone();
+    if own.as_ref().is_some_and(|key| key.is_empty() || KEY_BYTES_MAX < key.len()) {
+        let text = format!("idempotency_key must be a text of 1 to {KEY_BYTES_MAX} bytes");
+        return Err(Refusal::bad_request(text));
+    }
+    let key = own.or(headers.idempotency_key);
     let _storing = begin(ctx, jobs, key.as_deref())?;
-    let wanted = create.wanted(ctx, target)?;
-    let of_body =
-        create.cancel_after.as_deref().map(|time| options::time("cancel_after", time)).transpose()?;
-    let scheduled_at = create.scheduled_at.as_deref().map(|at| {
-        let text = "scheduled_at must be a moment such as 2026-12-24T06:00:00Z";
-        time::parse(at).ok_or_else(|| Refusal::bad_request(text))
-    });
+    let uploaded = uploaded(ctx, &create).await?;
+    let _picture = uploaded.as_ref().map(|image| ctx.shared().bodies.reserve(image.len())).transpose()?;
+    let wanted = create.wanted(&Scope::of(ctx), target, uploaded)?;
+    let cancel_after = create.cancel_after.as_deref().map(|time| options::duration("cancel_after", time));
+    let scheduled_at = create.scheduled_at.as_deref().map(|at| options::moment("scheduled_at", at));
+    let events = create.webhook_events_filter.or(headers.webhook_events);
     let job = NewJob {
         owner: ctx.caller.owner(),
         model: wanted.model,
         version: wanted.version,
         request: wanted.request,
-        priority: create.priority.unwrap_or(wanted.priority),
-        scheduled_at: scheduled_at.transpose()?,
-        cancel_at: of_body.or(cancel_after).map(after),
+        priority: create.priority.or(wanted.priority).or(headers.priority).unwrap_or_default(),
+        scheduled_at: scheduled_at.transpose()?.or(headers.scheduled_at),
+        cancel_at: cancel_after.transpose()?.or(headers.cancel_after).map(after),
         idempotency_key: key,
-        webhook: create.webhook(jobs)?,
+        webhook: webhook(jobs, create.webhook.or(headers.webhook), events.as_deref())?,
         part_of: None,
     };
-    let job = store(jobs, job, wait).await?;
+    let mut job = store(jobs, job, wait).await?;
     let answer = match job.status {
         Status::Succeeded => jobs.store.answer(job.id).await.map_err(refused)?,
         _ => None,
     };
+    if job.status == Status::Running {
+        // Replicate's client takes anything else here for the end.
+        job.status = Status::Waiting;
+    }
     let document = Prediction::of(&job, answer.as_ref()).json();
     let answer = Answer::text(StatusCode::CREATED, "application/json", document.get().to_owned());
     Ok(Answer { headers: vec![location(&job)], compress: true, ..answer })

@@ -3,29 +3,40 @@
 //! Whoever hands in a job names the address, so only hosts are called that the settings list; the address that a name has
 //! is looked up once, and no redirect is followed.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, SystemTime},
+};
 
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::{Request, Response, StatusCode, Uri, header};
 use http_body_util::Full;
-use hyper_util::rt::TokioIo;
-use lineside_jobs::{Job, Notice, Owner, Status, UnixMs};
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::{CertificateDer, ServerName, pem::PemObject as _};
+use lineside_certs::{outside_client_config, system_roots};
+use lineside_jobs::{Job, Notice, Owner, Status, StoreError, UnixMs};
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    time::{sleep, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 
-use super::{Jobs, document::Prediction, now, time};
-use crate::errors::Refusal;
+use super::{Jobs, document::Prediction, now};
+use crate::{errors::Refusal, http_exchange::exchange, rfc3339, shared::Shared};
 
 /// How long a receiver has to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+
+/// Calls that run at one time.
+const CALLS_MAX: usize = 64;
+
+/// Calls to one receiver from which on others go first: one that does not answer holds up itself alone.
+const CALLS_OF_ONE_MAX: usize = 8;
 
 /// When a notice is told again whose teller has vanished.
 const AGAIN: Duration = Duration::from_secs(60);
@@ -39,10 +50,6 @@ const LOOK_MAX: Duration = Duration::from_secs(60);
 /// The pauses between tries that the standard recommends: three days together. What there is to tell of a job is deleted with
 /// it, if that is earlier.
 const PAUSES_S: [u64; 9] = [5, 300, 1_800, 7_200, 18_000, 36_000, 50_400, 72_000, 86_400];
-
-/// The certificates that the system trusts, where distributions keep them.
-const ROOTS: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// Signs what is told.
 pub(super) struct Secret(hmac::Key);
@@ -104,7 +111,7 @@ impl Receiver {
             |listed: &String| listed.eq_ignore_ascii_case(&host) || listed.eq_ignore_ascii_case(&with_port);
         if !hosts.iter().any(is_listed) {
             return Err(format!(
-                "{host} is not among the hosts that may be told of jobs (jobs.webhook_hosts)"
+                "{with_port} is not among the hosts that may be told of jobs (jobs.webhook_hosts)"
             ));
         }
         let target = uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
@@ -131,42 +138,85 @@ enum Told {
 }
 
 /// Tells what there is to tell. Never ends.
-pub(super) async fn tell(jobs: &Jobs) {
+pub(super) async fn tell(shared: &Shared, jobs: &Jobs) {
     let mut changes = jobs.store.changes();
+    let mut calls = FuturesUnordered::new();
+    // Calls that run, by the beginning of their URLs.
+    let mut busy: BTreeMap<String, usize> = BTreeMap::new();
+    let mut look_at = Instant::now();
     loop {
-        let again_at = after(AGAIN);
-        let due = match jobs.store.notices(now(), again_at).await {
-            Ok((notices, next)) => {
-                join_all(notices.iter().map(|notice| one(jobs, notice))).await;
-                let due = next.map(|next| Duration::from_millis(next.saturating_sub(now())));
-                if notices.is_empty() { due.unwrap_or(LOOK_MAX) } else { Duration::ZERO }
-            }
-            Err(error) => {
-                tracing::warn!(%error, "webhooks wait: the store of jobs does not answer");
-                LOOK_MAX
-            }
-        };
+        if calls.len() < CALLS_MAX && look_at <= Instant::now() {
+            let full = busy.iter().filter(|(_, calls)| **calls >= CALLS_OF_ONE_MAX);
+            let full = full.map(|(receiver, _)| receiver.clone()).collect();
+            let due = match jobs.store.notices(None, now(), after(AGAIN), full, Vec::new()).await {
+                Ok((notices, next)) => {
+                    let due = next.map(|next| Duration::from_millis(next.saturating_sub(now())));
+                    let due =
+                        if notices.is_empty() { due.unwrap_or(LOOK_MAX).max(LOOK) } else { Duration::ZERO };
+                    for notice in notices {
+                        let receiver = receiver(&notice.url).to_owned();
+                        *busy.entry(receiver.clone()).or_default() += 1;
+                        calls.push(async move {
+                            one(shared, jobs, &notice).await;
+                            receiver
+                        });
+                    }
+                    due.min(LOOK_MAX)
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "webhooks wait: the store of jobs does not answer");
+                    LOOK_MAX
+                }
+            };
+            look_at = Instant::now() + due;
+            continue;
+        }
+        // Past a receiver that takes no more, each look reads all that waits for it.
+        let is_full = busy.values().any(|calls| *calls >= CALLS_OF_ONE_MAX);
+        let soon = Instant::now() + if is_full { LOOK * 20 } else { LOOK };
         tokio::select! {
-            () = sleep(due.clamp(LOOK, LOOK_MAX)) => {}
-            // Whatever was missed is in the store.
-            _ = changes.recv() => {
-                sleep(LOOK).await;
+            Some(receiver) = calls.next() => {
+                let left = busy.remove(&receiver).unwrap_or_default().saturating_sub(1);
+                if left > 0 {
+                    busy.insert(receiver, left);
+                }
+                // There may be more for the same one.
+                look_at = look_at.min(soon);
+            }
+            () = sleep_until(look_at), if calls.len() < CALLS_MAX => {}
+            // Whatever was missed is in the store. Several changes are looked for at once.
+            _ = changes.recv(), if soon < look_at => {
+                look_at = soon;
                 changes = changes.resubscribe();
             }
         }
     }
 }
 
+/// Scheme, host and port of a URL.
+fn receiver(url: &str) -> &str {
+    let host_at = url.find("://").map_or(0, |at| at + 3);
+    let end = url[host_at..].find(['/', '?', '#']).map_or(url.len(), |at| host_at + at);
+    &url[..end]
+}
+
 fn after(time: Duration) -> UnixMs {
     now().saturating_add(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
 }
 
-async fn one(jobs: &Jobs, notice: &Notice) {
-    let Notice { id, job, url, attempt, .. } = notice;
+async fn one(shared: &Shared, jobs: &Jobs, notice: &Notice) {
+    let Notice { id, job, url, attempt, is_end } = notice;
+    if *is_end && !job.status.is_final() {
+        // It runs again: its next end has a notice of its own.
+        if let Err(error) = jobs.store.settle(*id, None).await {
+            tracing::debug!(job = %job.id, %error, "an old notice stays");
+        }
+        return;
+    }
     let receiver = Receiver::of(url, &jobs.config.load().webhook_hosts);
     let told = match receiver {
         Ok(receiver) => {
-            let told = timeout(ANSWER_WITHIN, post(jobs, notice, &receiver)).await;
+            let told = timeout(ANSWER_WITHIN, post(shared, jobs, notice, &receiver)).await;
             let late = || Err(format!("no answer within {ANSWER_WITHIN:?}"));
             told.unwrap_or_else(|_| late()).unwrap_or_else(|why| Told::No { why, again_in: None })
         }
@@ -186,9 +236,10 @@ async fn one(jobs: &Jobs, notice: &Notice) {
     }
 }
 
-async fn post(jobs: &Jobs, notice: &Notice, to: &Receiver) -> Result<Told, String> {
-    let body = body(jobs, notice).await;
-    let id = format!("msg_{}_{}", notice.job.id, notice.id);
+async fn post(shared: &Shared, jobs: &Jobs, notice: &Notice, to: &Receiver) -> Result<Told, String> {
+    let body = body(jobs, notice).await.map_err(|error| error.to_string())?;
+    let _room = shared.bodies.reserve(body.len()).map_err(|fault| fault.message)?;
+    let id = message_id(notice);
     let timestamp = now() / 1000;
     let request = Request::post(to.target.as_str())
         .header(header::HOST, format!("{}:{}", to.host, to.port))
@@ -206,7 +257,8 @@ async fn post(jobs: &Jobs, notice: &Notice, to: &Receiver) -> Result<Told, Strin
     let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
     let response = if to.is_https {
         let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-        let connector = tokio_rustls::TlsConnector::from(tls()?);
+        let connector =
+            tokio_rustls::TlsConnector::from(jobs.tls.config(jobs.config.load().webhook_ca.as_deref())?);
         let stream = connector.connect(name, stream).await.map_err(|error| error.to_string())?;
         exchange(stream, request).await?
     } else {
@@ -215,22 +267,13 @@ async fn post(jobs: &Jobs, notice: &Notice, to: &Receiver) -> Result<Told, Strin
     Ok(judge(&response))
 }
 
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    request: Request<Full<Bytes>>,
-) -> Result<Response<()>, String> {
-    let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = handshake.map_err(|error| error.to_string())?;
-    let answered = async {
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        // Nothing in it is of interest, and it may never end.
-        drop(body);
-        Ok::<_, hyper::Error>(Response::from_parts(head, ()))
-    };
-    tokio::select! {
-        biased;
-        answered = answered => answered.map_err(|error| error.to_string()),
-        _ = connection => Err("it closed the connection without an answer".to_owned()),
+/// The same whichever gateway tells it: one that takes a job over tells its start again. Each end of a job that ran again is
+/// another one.
+fn message_id(Notice { job, is_end, .. }: &Notice) -> String {
+    if *is_end {
+        format!("msg_{}_{}", job.name(), job.ended_at.unwrap_or_default())
+    } else {
+        format!("msg_{}_start", job.name())
     }
 }
 
@@ -253,16 +296,22 @@ fn judge(response: &Response<()>) -> Told {
 }
 
 /// The document of the job, with what a webhook has beside it: valid for Replicate's handlers and for those of the standard.
-async fn body(jobs: &Jobs, notice: &Notice) -> String {
+///
+/// # Errors
+/// The result cannot be read now.
+async fn body(jobs: &Jobs, notice: &Notice) -> Result<String, StoreError> {
     let Notice { job, is_end, .. } = notice;
+    // By now it may have ended, which is another message.
+    let started = || Job { status: Status::Running, ended_at: None, ..job.clone() };
+    let job = if *is_end { job } else { &started() };
     let answer = match job.status {
-        Status::Succeeded => jobs.store.answer(job.id).await.ok().flatten(),
+        Status::Succeeded => jobs.store.answer(job.id).await?,
         _ => None,
     };
     let kind = if *is_end { "prediction.completed" } else { "prediction.started" };
-    let at = time::text(at(job, *is_end));
+    let at = rfc3339::text(at(job, *is_end));
     let document = Prediction::of(job, answer.as_ref()).json();
-    format!("{{\"type\":\"{kind}\",\"timestamp\":\"{at}\",{}", &document.get()[1..])
+    Ok(format!("{{\"type\":\"{kind}\",\"timestamp\":\"{at}\",{}", &document.get()[1..]))
 }
 
 /// When it happened that is told.
@@ -271,19 +320,31 @@ fn at(job: &Job, is_end: bool) -> UnixMs {
     at.unwrap_or(job.created_at)
 }
 
-/// TLS with the certificates that the system trusts.
-fn tls() -> Result<Arc<ClientConfig>, String> {
-    let mut roots = RootCertStore::empty();
-    let file = std::env::var("SSL_CERT_FILE").ok();
-    let file = file.into_iter().chain(ROOTS.map(ToOwned::to_owned)).find(|file| Path::new(file).exists());
-    let file =
-        file.ok_or("this machine has no list of certificates that it trusts: install ca-certificates")?;
-    let certificates = CertificateDer::pem_file_iter(&file).map_err(|error| format!("{file}: {error}"))?;
-    roots.add_parsable_certificates(certificates.filter_map(Result::ok));
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.map_err(|error| error.to_string())?;
-    Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
+/// TLS with the certificates that the system trusts, read anew when their file changes.
+#[derive(Default)]
+pub(super) struct Tls(Mutex<Option<(PathBuf, SystemTime, Arc<ClientConfig>)>>);
+
+impl Tls {
+    /// By the file that the settings name, or else by that of the system.
+    fn config(&self, file: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
+        let changed = |file: &Path| std::fs::metadata(file).and_then(|metadata| metadata.modified());
+        let file = match file {
+            Some(file) => file.to_owned(),
+            None => system_roots().ok_or(
+                "this machine has no list of certificates that it trusts: install ca-certificates, or set jobs.webhook_ca",
+            )?,
+        };
+        let changed = changed(&file).map_err(|error| format!("{}: {error}", file.display()))?;
+        let mut read = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((from, at, config)) = &*read
+            && (from, at) == (&file, &changed)
+        {
+            return Ok(Arc::clone(config));
+        }
+        let config = outside_client_config(&file).map_err(|error| format!("{}: {error}", file.display()))?;
+        *read = Some((file, changed, Arc::clone(&config)));
+        Ok(config)
+    }
 }
 
 #[cfg(test)]
@@ -308,6 +369,17 @@ mod tests {
             "",
         ] {
             assert_eq!(port(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn calls_are_counted_by_host_and_port() {
+        for (url, of) in [
+            ("http://mes.lan:81/done?part=7", "http://mes.lan:81"),
+            ("https://mes.lan", "https://mes.lan"),
+            ("http://[::1]?x=/", "http://[::1]"),
+        ] {
+            assert_eq!(receiver(url), of);
         }
     }
 

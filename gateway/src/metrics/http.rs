@@ -16,11 +16,12 @@ use super::CLIENT_GONE;
 use crate::route::LABELS;
 
 /// The statuses that the gateway answers with, each with its label; 499 is a client that hung up.
-const STATUSES: [(u16, &str); 22] = [
+const STATUSES: [(u16, &str); 23] = [
     // A WebSocket was opened.
     (101, "101"),
     (200, "200"),
     (204, "204"),
+    (304, "304"),
     (400, "400"),
     (401, "401"),
     (403, "403"),

@@ -7,8 +7,8 @@ use std::{
     collections::HashMap,
     fmt,
     sync::{
-        Arc, PoisonError, RwLock,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        Arc, Mutex, PoisonError, RwLock,
+        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -19,6 +19,8 @@ use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
+
+use crate::errors::status;
 
 /// Models that are counted under their own name; further ones count as [`OTHER`]. Far beyond a line's models.
 pub(super) const MODELS_MAX: usize = 1_000;
@@ -54,10 +56,67 @@ impl Outcome<'_> {
     }
 }
 
+/// Where a time belongs among the counted ones: four steps to each doubling, from 64 µs to a minute and more.
+#[derive(Debug)]
+struct Times([AtomicU32; STEPS]);
+
+/// Steps of [`Times`].
+pub(crate) const STEPS: usize = 84;
+
+/// The shortest time that is told from shorter ones, as a power of two of microseconds.
+const SHORTEST: u32 = 6;
+
+impl Default for Times {
+    fn default() -> Self {
+        Self([const { AtomicU32::new(0) }; STEPS])
+    }
+}
+
+impl Times {
+    fn count(&self, us: u64) {
+        self.0[step(us)].fetch_add(1, Relaxed);
+    }
+}
+
+fn step(us: u64) -> usize {
+    let us = us.max(1 << SHORTEST);
+    let doubling = us.ilog2();
+    let quarter = (us >> (doubling - 2)) & 3;
+    let step = u64::from(doubling - SHORTEST) * 4 + quarter;
+    usize::try_from(step).unwrap_or(usize::MAX).min(STEPS - 1)
+}
+
+/// The longest time that a step stands for, in microseconds.
+pub(crate) const fn longest(step: usize) -> u64 {
+    (5 + step as u64 % 4) << (step as u64 / 4 + SHORTEST as u64 - 2)
+}
+
+/// Most words of verdicts that are counted for one model: it has two, and a few more once its settings change.
+const VERDICTS_MAX: usize = 8;
+
+/// What a model has done since the start. Counters wrap: only their differences mean something.
+#[derive(Clone, Debug)]
+pub(crate) struct Totals {
+    pub(crate) calls: u32,
+    /// Those that failed, but for those whose callers were wrong.
+    pub(crate) failed: u32,
+    /// Answers by the step of their time.
+    pub(crate) times: [u32; STEPS],
+    pub(crate) verdicts: Vec<(String, u32)>,
+}
+
+impl Default for Totals {
+    fn default() -> Self {
+        Self { calls: 0, failed: 0, times: [0; STEPS], verdicts: Vec::new() }
+    }
+}
+
 /// The counters of one model.
 #[derive(Debug, Default)]
 struct OneModel {
     results: Results,
+    times: Times,
+    verdicts: Mutex<Vec<(String, u32)>>,
     pending: AtomicU64,
     /// Of answers, in microseconds: from the call to its answer, in the node's queue, in the run.
     whole_us: AtomicU64,
@@ -73,12 +132,27 @@ impl OneModel {
                 self.results.count(None);
                 // Each wraps after half a million years of waiting.
                 let whole = u64::try_from(whole.as_micros()).unwrap_or(u64::MAX);
+                self.times.count(whole);
                 self.whole_us.fetch_add(whole, Relaxed);
                 self.queue_us.fetch_add(report.queue_us, Relaxed);
                 self.run_us.fetch_add(report.run_us, Relaxed);
                 self.rows.fetch_add(report.batch.into(), Relaxed);
             }
             Outcome::Failed(fault, _) => self.results.count(Some(fault)),
+        }
+    }
+
+    fn totals(&self) -> Totals {
+        let of = |count: &AtomicU64| count.load(Relaxed) as u32;
+        let [answered, faults @ ..] = &self.results.0;
+        let is_ours = |code: &FaultCode| status(*code).is_server_error();
+        let ours = FaultCode::ALL.iter().zip(faults).filter(|(code, _)| is_ours(code));
+        let failed = ours.fold(0_u32, |sum, (_, count)| sum.wrapping_add(of(count)));
+        Totals {
+            calls: of(answered).wrapping_add(failed),
+            failed,
+            times: self.times.0.each_ref().map(|count| count.load(Relaxed)),
+            verdicts: self.verdicts.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         }
     }
 }
@@ -149,6 +223,26 @@ impl Inferences {
     }
 }
 
+impl Inferences {
+    /// Counts a verdict of a model that has answered.
+    pub(super) fn judge(&self, model: &ModelName, word: &str) {
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        let Some(model) = known.get(model) else { return };
+        let mut verdicts = model.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
+        match verdicts.iter().position(|(own, _)| own == word) {
+            Some(at) => verdicts[at].1 = verdicts[at].1.wrapping_add(1),
+            None if verdicts.len() < VERDICTS_MAX => verdicts.push((word.to_owned(), 1)),
+            None => {}
+        }
+    }
+
+    /// What each model has done so far.
+    pub(super) fn totals(&self) -> Vec<(ModelName, Totals)> {
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
+        known.iter().map(|(name, model)| (name.clone(), model.totals())).collect()
+    }
+}
+
 impl Collector for Inferences {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let known: Vec<_> = {
@@ -188,5 +282,20 @@ impl Collector for Inferences {
             let rows = ConstCounter::new(model.rows.load(Relaxed));
             rows.encode(family.encode_family(&[("model", name.as_str())])?)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_told_at_most_a_quarter_too_long() {
+        for us in (64..5_000).chain([1_000_000, 59_000_000]) {
+            let told = longest(step(us));
+            assert!(us < told && told <= us + us / 4 + 1, "{us} is told as {told}");
+        }
+        assert_eq!((step(0), step(u64::MAX)), (0, STEPS - 1));
+        assert!(60_000_000 < longest(STEPS - 1));
     }
 }

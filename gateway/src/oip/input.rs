@@ -12,7 +12,10 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::{check_name, cursor::Cursor, excerpt, invalid, json_data};
-use crate::bounded::{List, Named, Text};
+use crate::{
+    bounded::{List, Named, Text},
+    shared_memory::{Access, Place},
+};
 
 /// With padding or without: both are in use.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -20,13 +23,29 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
+/// What comes with a request beside its JSON.
+#[derive(Debug)]
+pub(crate) struct Beside {
+    /// Binary tensors, one behind the other.
+    pub(crate) binary: Bytes,
+    /// Memory in which tensors may lie that do not come at all.
+    pub(crate) memory: Access,
+}
+
+impl From<Bytes> for Beside {
+    fn from(binary: Bytes) -> Self {
+        Self { binary, memory: Err("shared memory is not supported here: send the tensor with the request") }
+    }
+}
+
 /// The inputs so far.
 pub(super) struct Inputs {
     headers: Vec<TensorHeader>,
     payload: PayloadBuilder,
     /// The binary tensors that no input has taken yet.
     binary: Bytes,
-    /// Bytes that were made out of JSON.
+    memory: Access,
+    /// Bytes that were made out of JSON, or read from shared memory.
     made: usize,
 }
 
@@ -34,7 +53,7 @@ pub(super) struct Inputs {
 pub(super) struct Read {
     pub(super) headers: Vec<TensorHeader>,
     pub(super) payload: PayloadBuilder,
-    /// Bytes of the payload that were made out of JSON, and the padding.
+    /// Bytes of the payload that are none of the body's.
     pub(super) made: usize,
 }
 
@@ -60,13 +79,17 @@ struct InputParameters {
     #[serde(default)]
     binary_data_size: Option<u64>,
     #[serde(default)]
-    shared_memory_region: Option<serde::de::IgnoredAny>,
+    shared_memory_region: Option<String>,
+    #[serde(default)]
+    shared_memory_offset: Option<u64>,
+    #[serde(default)]
+    shared_memory_byte_size: Option<u64>,
 }
 
 impl Inputs {
-    /// None yet; binary tensors are taken from `binary`, in the order of the inputs.
-    pub(super) fn new(binary: Bytes) -> Self {
-        Self { headers: Vec::new(), payload: PayloadBuilder::new(), binary, made: 0 }
+    /// None yet; binary tensors are taken from what came beside the JSON, in the order of the inputs.
+    pub(super) fn new(Beside { binary, memory }: Beside) -> Self {
+        Self { headers: Vec::new(), payload: PayloadBuilder::new(), binary, memory, made: 0 }
     }
 
     /// Reads the next input.
@@ -180,12 +203,19 @@ impl Inputs {
     /// The bytes of an input whose members are all known.
     fn bytes(&mut self, draft: &mut Draft<'_>) -> Result<(Shape, Datatype, Bytes), Fault> {
         let parameters = draft.parameters.take().unwrap_or_default();
-        if parameters.shared_memory_region.is_some() {
-            return Err(self.about(draft, "shared memory is not supported: send the tensor in the body"));
-        }
         let missing = |field| self.about(draft, &format!("missing field `{field}`"));
         let datatype = draft.datatype.ok_or_else(|| missing("datatype"))?;
         let shape = draft.shape.clone().ok_or_else(|| missing("shape"))?;
+        if let Some(region) = parameters.shared_memory_region {
+            let regions = self.memory.as_ref().map_err(|why| self.about(draft, why))?;
+            let size = parameters.shared_memory_byte_size;
+            let byte_size = size.ok_or_else(|| missing("parameters.shared_memory_byte_size"))?;
+            let place = Place { region, offset: parameters.shared_memory_offset.unwrap_or(0), byte_size };
+            self.has_room(byte_size)?;
+            let bytes = regions.read(&place)?;
+            self.made += bytes.len();
+            return Ok((shape, datatype, bytes));
+        }
         let bytes = match (parameters.binary_data_size, draft.data.take()) {
             (Some(_), Some(_)) => {
                 return Err(self.about(draft, "it has both data and binary_data_size: send one"));

@@ -15,7 +15,7 @@ mod request;
 mod response;
 
 pub(crate) use generate::{parse as parse_generate, write as write_generated};
-pub(crate) use input::dims_of;
+pub(crate) use input::{Beside, dims_of};
 pub(crate) use json_data::parse as parse_data;
 pub(crate) use metadata::{
     EXTENSIONS, ModelMetadata, ModelReady, ServerMetadata, find, not_ready, takes_requests,

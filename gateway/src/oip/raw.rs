@@ -46,7 +46,7 @@ pub(crate) fn raw_request(model: &ModelInfo, body: &Bytes) -> Result<InferReques
         },
         payload,
         made: 0,
-        wants: Wants { form: Form::Binary, by_name: Vec::new() },
+        wants: Wants { form: Form::Binary, ..Wants::default() },
         timeout: None,
         priority: 0,
         session: None,

@@ -13,12 +13,13 @@ use super::{
     NAME_BYTES_MAX, check_name,
     cursor::Cursor,
     excerpt,
-    input::{Inputs, is_base64},
+    input::{Beside, Inputs, is_base64},
     invalid,
 };
 use crate::{
     bounded::{List, Named, Object},
     head::AFFINITY_BYTES_MAX,
+    shared_memory::{Access, Destination, Place},
 };
 
 /// Most parameters of a request: a document of 64 KiB must hold them on their way to the node.
@@ -58,6 +59,8 @@ pub(crate) enum Form {
     Binary,
     /// Its bytes as base64 within the JSON.
     Base64,
+    /// Its bytes in shared memory.
+    Memory,
 }
 
 /// In which form each output comes back. An output's own wish counts more than the request's.
@@ -65,11 +68,18 @@ pub(crate) enum Form {
 pub(crate) struct Wants {
     pub(crate) form: Form,
     pub(crate) by_name: Vec<(String, Form)>,
+    /// Where those go that are put into shared memory.
+    pub(crate) memory: Vec<(String, Destination)>,
 }
 
 impl Wants {
     pub(crate) fn form(&self, output: &str) -> Form {
         self.by_name.iter().find(|(name, _)| name == output).map_or(self.form, |(_, form)| *form)
+    }
+
+    /// Where an output goes that does not come with the answer.
+    pub(crate) fn destination(&self, output: &str) -> Option<&Destination> {
+        self.memory.iter().find(|(name, _)| name == output).map(|(_, destination)| destination)
     }
 
     /// Whether anything is to come back as binary tensor data.
@@ -108,7 +118,11 @@ struct OutputParameters {
     #[serde(default)]
     classification: Option<u32>,
     #[serde(default)]
-    shared_memory_region: Option<serde::de::IgnoredAny>,
+    shared_memory_region: Option<String>,
+    #[serde(default)]
+    shared_memory_offset: Option<u64>,
+    #[serde(default)]
+    shared_memory_byte_size: Option<u64>,
 }
 
 /// Reads the params of a request that names its model itself, and has no binary tensors.
@@ -119,30 +133,34 @@ pub(crate) fn parse_named(params: &str) -> Result<InferRequest, Fault> {
     fn named<T: DeserializeOwned>(name: &str, value: &RawValue) -> Result<T, Fault> {
         serde_json::from_str(value.get()).map_err(|error| invalid(format!("params: {name}: {error}")))
     }
-    let (envelope, inputs) = envelope(Cursor::new(params.as_bytes(), "params"), Bytes::new())?;
+    let beside = Beside::from(Bytes::new());
+    let memory = beside.memory.clone();
+    let (envelope, inputs) = envelope(Cursor::new(params.as_bytes(), "params"), beside)?;
     let model = envelope.model.ok_or_else(|| invalid("params: missing field `model`"))?;
     let model = named("model", model)?;
     let version = envelope.version.map(|version| named("version", version)).transpose()?;
-    understand(envelope, inputs, model, version)
+    understand(envelope, inputs, &memory, (model, version))
 }
 
-/// Reads the JSON of a request, and takes its binary tensors from `binary`, in the order of the inputs.
+/// Reads the JSON of a request, and takes its other tensors from what came beside it, in the order of the inputs.
 ///
 /// # Errors
 /// Says in words which part of the body is wrong, and what it should be.
 pub(crate) fn parse(
     json: &[u8],
-    binary: Bytes,
+    beside: impl Into<Beside>,
     model: ModelName,
     version: Option<ModelVersion>,
 ) -> Result<InferRequest, Fault> {
-    let (envelope, inputs) = envelope(Cursor::new(json, "the body is no inference request"), binary)?;
-    understand(envelope, inputs, model, version)
+    let beside = beside.into();
+    let memory = beside.memory.clone();
+    let (envelope, inputs) = envelope(Cursor::new(json, "the body is no inference request"), beside)?;
+    understand(envelope, inputs, &memory, (model, version))
 }
 
-fn envelope(mut cursor: Cursor<'_>, binary: Bytes) -> Result<(Envelope<'_>, Inputs), Fault> {
+fn envelope(mut cursor: Cursor<'_>, beside: Beside) -> Result<(Envelope<'_>, Inputs), Fault> {
     let mut envelope = Envelope::default();
-    let mut inputs = Inputs::new(binary);
+    let mut inputs = Inputs::new(beside);
     cursor.object(|cursor, member| {
         let twice = match member {
             "model" => set(&mut envelope.model, cursor.value()?),
@@ -178,13 +196,14 @@ fn set<T>(place: &mut Option<T>, value: Option<T>) -> bool {
 fn understand(
     envelope: Envelope<'_>,
     inputs: Inputs,
-    model: ModelName,
-    version: Option<ModelVersion>,
+    memory: &Access,
+    (model, version): (ModelName, Option<ModelVersion>),
 ) -> Result<InferRequest, Fault> {
     let inputs = inputs.finish()?;
     let mut wants = Wants::default();
     let mut classification = BTreeMap::new();
-    let outputs = outputs(envelope.outputs.unwrap_or_default().0, &mut wants, &mut classification)?;
+    let wanted = envelope.outputs.unwrap_or_default().0;
+    let outputs = outputs(wanted, memory, &mut wants, &mut classification)?;
     let mut parameters = parameters(envelope.parameters.unwrap_or_default())?;
     let binary = flag(&mut parameters, "binary_data_output")?;
     wants.form = form(Some(binary), envelope.encoding.as_deref()).map_err(invalid)?.unwrap_or_default();
@@ -225,6 +244,7 @@ fn form(binary: Option<bool>, encoding: Option<&str>) -> Result<Option<Form>, St
 
 fn outputs(
     outputs: Vec<Named<Output>>,
+    memory: &Access,
     wants: &mut Wants,
     classification: &mut BTreeMap<String, u32>,
 ) -> Result<Vec<String>, Fault> {
@@ -239,10 +259,15 @@ fn outputs(
         }
         let about = |problem: String| invalid(format!("output {:?}: {problem}", excerpt(&name)));
         let parameters = parameters.unwrap_or_default().0;
-        if parameters.shared_memory_region.is_some() {
-            return Err(about("shared memory is not supported: the tensor comes in the body".to_owned()));
-        }
-        if let Some(form) = form(parameters.binary_data, encoding.as_deref()).map_err(about)? {
+        if let Some(region) = parameters.shared_memory_region {
+            let regions = memory.as_ref().map_err(|why| about((*why).to_owned()))?;
+            let size = parameters.shared_memory_byte_size;
+            let byte_size =
+                size.ok_or_else(|| about("missing field `parameters.shared_memory_byte_size`".to_owned()))?;
+            let place = Place { region, offset: parameters.shared_memory_offset.unwrap_or(0), byte_size };
+            wants.memory.push((name.clone(), regions.destination(place)?));
+            wants.by_name.push((name.clone(), Form::Memory));
+        } else if let Some(form) = form(parameters.binary_data, encoding.as_deref()).map_err(about)? {
             wants.by_name.push((name.clone(), form));
         }
         // As with Triton, none of the elements means all of them.

@@ -49,7 +49,7 @@ struct Output<'a> {
     #[schemars(with = "written::Shape")]
     shape: &'a [u64],
     #[serde(skip_serializing_if = "Option::is_none")]
-    parameters: Option<BinarySize>,
+    parameters: Option<Elsewhere<'a>>,
     /// `base64` where that was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     encoding: Option<&'static str>,
@@ -59,11 +59,20 @@ struct Output<'a> {
 }
 
 impl<'a> Output<'a> {
-    fn new(tensor: &'a Tensor, form: Form) -> Self {
-        let (parameters, encoding, data) = match form {
+    fn new(tensor: &'a Tensor, wants: &'a Wants) -> Self {
+        let (parameters, encoding, data) = match wants.form(&tensor.name) {
             Form::Json => (None, None, Some(Data::Elements(tensor))),
             Form::Base64 => (None, Some("base64"), Some(Data::Base64(&tensor.bytes))),
-            Form::Binary => (Some(BinarySize { binary_data_size: tensor.bytes.len() }), None, None),
+            Form::Binary => (Some(Elsewhere::Binary { binary_data_size: tensor.bytes.len() }), None, None),
+            Form::Memory => {
+                let region = wants.destination(&tensor.name).map(|there| &there.place);
+                let parameters = region.map(|place| Elsewhere::Memory {
+                    shared_memory_region: &place.region,
+                    shared_memory_offset: place.offset,
+                    shared_memory_byte_size: tensor.bytes.len(),
+                });
+                (parameters, None, None)
+            }
         };
         let name = &tensor.name[..];
         let datatype = tensor.datatype;
@@ -72,11 +81,23 @@ impl<'a> Output<'a> {
     }
 }
 
+/// Where the elements are that are not in the JSON.
 #[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
 #[schemars(inline)]
-struct BinarySize {
-    /// Bytes of it behind the JSON.
-    binary_data_size: usize,
+enum Elsewhere<'a> {
+    Binary {
+        /// Bytes of it behind the JSON.
+        binary_data_size: usize,
+    },
+    Memory {
+        /// The region that the request named.
+        shared_memory_region: &'a str,
+        /// Where it begins there, in bytes.
+        shared_memory_offset: u64,
+        /// Bytes of it there.
+        shared_memory_byte_size: usize,
+    },
 }
 
 /// Writes the answer to a request with this id and these wishes.
@@ -95,6 +116,11 @@ pub(crate) fn write(reply: InferReply, id: Option<&str>, wants: &Wants) -> Resul
             }
             Form::Base64 => tensor.bytes.len() / 3 * 4 + 4,
             Form::Binary => 0,
+            Form::Memory => {
+                let there = wants.destination(&tensor.name);
+                there.map_or(Ok(()), |there| there.write(&tensor.name, &tensor.bytes))?;
+                0
+            }
         };
     }
     let body = InferResponse {
@@ -102,7 +128,7 @@ pub(crate) fn write(reply: InferReply, id: Option<&str>, wants: &Wants) -> Resul
         model_version: result.version,
         id,
         parameters: &result.parameters,
-        outputs: tensors.iter().map(|tensor| Output::new(tensor, wants.form(&tensor.name))).collect(),
+        outputs: tensors.iter().map(|tensor| Output::new(tensor, wants)).collect(),
     };
     let json = to_json(&body, room)?;
     let is_binary = |tensor: &&Tensor| wants.form(&tensor.name) == Form::Binary;

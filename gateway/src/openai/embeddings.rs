@@ -1,6 +1,6 @@
 //! `POST /v1/embeddings`: texts or tokens in, vectors out.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, slice::ChunksExact};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use super::input;
 use crate::{
     answer::Answer,
     auth::{Cost, Permission},
+    body::Reserved,
     errors::Refusal,
     oip::invalid,
     request_context::RequestContext,
@@ -47,35 +48,97 @@ enum Encoding {
 
 /// Answers a request for vectors.
 pub(crate) async fn embeddings(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
-    let (body, mut room) = ctx.json().await?;
+    let (body, room) = ctx.json().await?;
     let request: Request<'_> = serde_json::from_slice(&body).map_err(|error| {
         text::or_encoding(&body, invalid(format!("the body is no embeddings request: {error}")))
     })?;
     let encoding = encoding(request.encoding_format.as_deref())?;
-    let parameters = parameters(request.dimensions)?;
     let name = request.model.as_ref();
-    ctx.may(Permission::Infer, Some(name))?;
-    let models = ctx.cluster().models();
-    let model = task::find(&models, name, None, Task::Embed)?.name.clone();
-    drop(models);
-    room.grow(request.input.get().len().saturating_mul(input::GROWTH))?;
-    let input = input::read(request.input.get())?;
-    // The first is what the request has paid for.
-    ctx.charge(Cost { calls: input.items - 1, bytes: 0, model: Some(name) })?;
-    let _place = ctx.enter()?;
-    let errand = Errand {
-        model,
-        version: None,
-        task: Task::Embed,
-        input: input.name,
-        elements: input.items.into(),
-        pieces: vec![Bytes::from(input.bytes)],
-        parameters,
-    };
-    let done = errand.run(ctx, room).await?;
-    match written(&done, name, input.items, encoding) {
-        Ok(json) => Ok(Answer { compress: true, ..done.answer("application/json", json)? }),
-        Err(fault) => Err(done.refused(fault)),
+    let vectors = Vectors::of(ctx, room, (name, None), request.input, request.dimensions).await?;
+    match written(&vectors, name, encoding) {
+        Ok(json) => vectors.written(json),
+        Err(fault) => Err(vectors.done.refused(fault)),
+    }
+}
+
+/// Vectors of texts, as a node has sent them.
+pub(crate) struct Vectors {
+    done: Done,
+    items: u32,
+}
+
+impl Vectors {
+    /// Has a node turn texts or tokens, in any of OpenAI's forms, into vectors.
+    pub(crate) async fn of(
+        ctx: &mut RequestContext<'_, '_>,
+        mut room: Reserved,
+        (name, version): (&str, Option<&str>),
+        input: &RawValue,
+        dimensions: Option<u32>,
+    ) -> Result<Self, Refusal> {
+        let parameters = parameters(dimensions)?;
+        ctx.may(Permission::Infer, Some(name))?;
+        let models = ctx.cluster().models();
+        let found = task::find(&models, name, version, Task::Embed)?;
+        let model = found.name.clone();
+        let version = version.map(|_| found.version);
+        drop(models);
+        room.grow(input.get().len().saturating_mul(input::GROWTH))?;
+        let input = input::read(input.get())?;
+        // The first is what the request has paid for.
+        ctx.charge(Cost { calls: input.items - 1, bytes: 0, model: Some(name) })?;
+        let _place = ctx.enter()?;
+        let errand = Errand {
+            model,
+            version,
+            task: Task::Embed,
+            input: input.name,
+            elements: input.items.into(),
+            pieces: vec![Bytes::from(input.bytes)],
+            parameters,
+        };
+        Ok(Self { done: errand.run(ctx, room).await?, items: input.items })
+    }
+
+    /// The bytes of each, and the tokens of all texts together.
+    fn rows(&self) -> Result<(ChunksExact<'_, u8>, u64), Fault> {
+        let done = &self.done;
+        let vectors = done.output(Task::EMBEDDING, Datatype::Fp32)?;
+        let counts = done.output(Task::TOKEN_COUNT, Datatype::Uint32)?;
+        let items = u64::from(self.items);
+        let &[rows, width] = vectors.shape.dims() else {
+            return Err(done.broken("its embedding is no list of vectors"));
+        };
+        if rows != items || width == 0 || counts.shape.dims() != [items] {
+            return Err(done.broken("it does not have one vector and one count for each text"));
+        }
+        // As many bytes as a vector has, which the tensor was checked to hold.
+        let bytes_each = vectors.bytes.len() / usize::try_from(rows).unwrap_or(usize::MAX);
+        let tokens =
+            counts.bytes.as_chunks().0.iter().map(|bytes| u64::from(u32::from_le_bytes(*bytes))).sum();
+        Ok((vectors.bytes.chunks_exact(bytes_each), tokens))
+    }
+
+    /// All as numbers, and the tokens of all texts together.
+    pub(crate) fn numbers(&self) -> Result<(Vec<Vec<f32>>, u64), Refusal> {
+        let read = self.rows().and_then(|(rows, tokens)| {
+            let vectors: Vec<Vec<f32>> = rows.map(|bytes| floats(bytes).collect()).collect();
+            if vectors.iter().flatten().all(|value| value.is_finite()) {
+                Ok((vectors, tokens))
+            } else {
+                Err(invalid("a vector holds NaN or infinity, which JSON does not have"))
+            }
+        });
+        read.map_err(|fault| self.done.refused(fault))
+    }
+
+    /// The answer with this document.
+    pub(crate) fn answer(self, value: &impl Serialize) -> Result<Answer, Refusal> {
+        self.written(serde_json::to_vec(value).expect("our own types are JSON"))
+    }
+
+    fn written(self, json: Vec<u8>) -> Result<Answer, Refusal> {
+        Ok(Answer { compress: true, ..self.done.answer("application/json", json)? })
     }
 }
 
@@ -156,35 +219,25 @@ fn floats(bytes: &[u8]) -> impl Iterator<Item = f32> {
     bytes.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes))
 }
 
-fn written(done: &Done, model: &str, items: u32, encoding: Encoding) -> Result<Vec<u8>, Fault> {
-    let vectors = done.output(Task::EMBEDDING, Datatype::Fp32)?;
-    let counts = done.output(Task::TOKEN_COUNT, Datatype::Uint32)?;
-    let items = u64::from(items);
-    let &[rows, width] = vectors.shape.dims() else {
-        return Err(done.broken("its embedding is no list of vectors"));
-    };
-    if rows != items || width == 0 || counts.shape.dims() != [items] {
-        return Err(done.broken("it does not have one vector and one count for each text"));
-    }
-    if encoding == Encoding::Float && floats(&vectors.bytes).any(|value| !value.is_finite()) {
+fn written(vectors: &Vectors, model: &str, encoding: Encoding) -> Result<Vec<u8>, Fault> {
+    let (rows, tokens) = vectors.rows()?;
+    if encoding == Encoding::Float && rows.clone().flat_map(floats).any(|value| !value.is_finite()) {
         let text = "a vector holds NaN or infinity, which JSON does not have: ask for encoding_format base64";
         return Err(invalid(text));
     }
-    // As many bytes as a vector has, which the tensor was checked to hold.
-    let bytes_each = vectors.bytes.len() / usize::try_from(rows).unwrap_or(usize::MAX);
-    let embeddings = vectors.bytes.chunks_exact(bytes_each).enumerate().map(|(index, bytes)| Embedding {
+    let bytes = rows.clone().map(<[u8]>::len).sum::<usize>();
+    let embeddings = rows.enumerate().map(|(index, bytes)| Embedding {
         object: "embedding",
         index,
         embedding: Vector(bytes, encoding),
     });
-    let tokens = counts.bytes.as_chunks().0.iter().map(|bytes| u64::from(u32::from_le_bytes(*bytes))).sum();
     let body = Embeddings {
         object: "list",
         data: embeddings.collect(),
         model,
         usage: Usage { prompt_tokens: tokens, total_tokens: tokens },
     };
-    let mut json = Vec::with_capacity(256 + 3 * vectors.bytes.len());
+    let mut json = Vec::with_capacity(256 + 3 * bytes);
     serde_json::to_writer(&mut json, &body)
         .map_err(|error| Fault::new(FaultCode::Internal, format!("the answer does not fit JSON: {error}")))?;
     Ok(json)

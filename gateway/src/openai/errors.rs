@@ -17,6 +17,8 @@ pub(crate) fn is_ours(path: &str) -> bool {
 #[schemars(rename = "OpenAiError")]
 pub(crate) struct Body<'a> {
     error: Error<'a>,
+    /// The message once more, where Replicate's client looks for it.
+    detail: &'a str,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -48,7 +50,7 @@ pub(crate) fn error_body(refusal: &Refusal) -> Vec<u8> {
     };
     let param = (name == FaultCode::ModelNotFound.name()).then_some("model");
     let error = Error { message: refusal.message(), kind: kind(refusal.status), param, code };
-    serde_json::to_vec(&Body { error }).expect("texts are JSON")
+    serde_json::to_vec(&Body { error, detail: refusal.message() }).expect("texts are JSON")
 }
 
 /// The coarse kind that clients make their exceptions of.

@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use crate::{answer::Answer, auth::Permission, errors::Refusal, oip, request_context::RequestContext};
 
-pub(crate) use embeddings::{Embeddings, embeddings};
+pub(crate) use embeddings::{Embeddings, Vectors, embeddings};
 pub(crate) use errors::{Body as ErrorBody, error_body, is_ours};
 pub(crate) use input::ITEMS_MAX;
 pub(crate) use texts::{ChatCompletion, Completion, chat, complete};
@@ -55,7 +55,7 @@ impl<'a> Model<'a> {
 
 /// Since when this process has told of models, in seconds since 1970. Clients want a time that stays the same; when a
 /// model was made, nobody here knows.
-fn since() -> u64 {
+pub(crate) fn since() -> u64 {
     static SINCE: OnceLock<u64> = OnceLock::new();
     *SINCE.get_or_init(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }

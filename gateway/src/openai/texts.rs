@@ -1,12 +1,18 @@
 //! `POST /v1/chat/completions` and `/v1/completions`: messages or a text in, a text out, whole or token by token.
 
+mod turns;
 mod written;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
-use futures_util::{StreamExt as _, future::try_join_all, stream, stream::SelectAll};
+use futures_util::{
+    FutureExt as _, StreamExt as _, future,
+    future::{BoxFuture, try_join_all},
+    stream,
+    stream::SelectAll,
+};
 use http::StatusCode;
-use lineside_wire::{Fault, GeneratedItem};
+use lineside_wire::{Fault, GeneratedItem, ModelInfo, ModelName, ModelState, Standing};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -15,11 +21,12 @@ use crate::{
     answer::{Answer, event},
     auth::{Cost, Permission},
     errors::Refusal,
-    generation::{self, Prompt, RunningText, TextOptions, TextRequest},
+    generation::{self, Prompt, TextOptions, TextRequest},
     oip::invalid,
     request_context::RequestContext,
     text,
 };
+use turns::{Begun, Turns};
 use written::{Form, Head};
 
 pub(crate) use written::{ChatCompletion, Completion};
@@ -35,14 +42,6 @@ struct Common<'a> {
     model: Option<Cow<'a, str>>,
     stream: Option<bool>,
     stream_options: Option<StreamOptions>,
-    /// A flag of a chat, a number of a plain request.
-    #[serde(borrow)]
-    logprobs: Option<&'a RawValue>,
-    top_logprobs: Option<u8>,
-    echo: Option<bool>,
-    best_of: Option<u32>,
-    #[serde(borrow)]
-    suffix: Option<&'a RawValue>,
 }
 
 #[derive(Default, Deserialize)]
@@ -82,7 +81,7 @@ async fn answer(ctx: &mut RequestContext<'_, '_>, form: Form) -> Result<Answer, 
     let name = common.model.as_deref();
     ctx.may(Permission::Infer, name)?;
     let mut options: TextOptions = serde_json::from_slice(&body).map_err(wrong)?;
-    options.logprobs = logprobs(form, &common)?;
+    options.logprobs = logprobs(form, &mut options)?;
     let prompts = match form {
         Form::Chat => {
             let ChatRequest { messages, tools } = serde_json::from_slice(&body).map_err(wrong)?;
@@ -98,13 +97,15 @@ async fn answer(ctx: &mut RequestContext<'_, '_>, form: Form) -> Result<Answer, 
     let model = found.0.name.clone();
     // Where the request names no model, its caller may still not use this one.
     ctx.may(Permission::Infer, Some(model.as_str()))?;
-    let answers = options.answers()?;
+    let answers = options.take_answers()?;
     let mut requests = Vec::new();
     for prompt in &prompts {
         let request = TextRequest::new(found, false, &options, prompt)?;
         requests.extend((1..answers).map(|number| request.another(number)));
         requests.insert(requests.len() + 1 - answers as usize, request);
     }
+    let at_once = found.1.rows.max(1) as usize * nodes_of(ctx, &model);
+    let turns = Turns::new(ctx, at_once)?;
     drop(models);
     // The first is what the request has paid for.
     let further = u32::try_from(requests.len()).unwrap_or(u32::MAX) - 1;
@@ -114,48 +115,46 @@ async fn answer(ctx: &mut RequestContext<'_, '_>, form: Form) -> Result<Answer, 
     let has_usage = common.stream_options.is_some_and(|options| options.include_usage == Some(true));
     // What is sent to the nodes are copies of their own.
     drop((body, room));
-    let texts = begin(ctx, requests).await?;
-    let node = texts.first().map(RunningText::node);
-    let attempts = texts.first().map(RunningText::attempts);
+    let mut requests = requests.into_iter();
+    // What is wrong with them has a status of its own.
+    let begun = requests.by_ref().take(at_once).map(|request| Arc::clone(&turns).begin(request));
+    let begun = try_join_all(begun).await?;
+    let node = begun.first().map(|first| first.text.node());
+    let attempts = begun.first().map(|first| first.text.attempts());
+    let others = requests.map(|request| Arc::clone(&turns).begin_later(request).boxed());
+    let texts = begun.into_iter().map(|begun| future::ready(Ok(begun)).boxed()).chain(others);
     let answer = if is_stream {
         Answer::events(stream::unfold(Events::new(head, texts, has_usage), Events::next))
     } else {
-        let whole = try_join_all(texts.into_iter().map(RunningText::whole)).await?;
+        let whole = texts.map(async |text| {
+            let Begun { text, turn: _turn } = text.await?;
+            Ok::<_, Refusal>(text.whole().await?)
+        });
+        let whole = try_join_all(whole).await?;
         Answer::text(StatusCode::OK, "application/json", head.whole(&whole))
     };
     Ok(Answer { node, attempts, ..answer })
 }
 
-/// Begins all texts, side by side.
-async fn begin(
-    ctx: &RequestContext<'_, '_>,
-    requests: Vec<TextRequest>,
-) -> Result<Vec<RunningText>, Refusal> {
-    let patience = ctx.shared().patience(ctx.timeout);
-    let context = ctx.context()?;
-    let begun = requests.into_iter().map(async |request| {
-        let place = Some(ctx.shared().enter_held(ctx.caller.charged)?);
-        let begun = ctx.shared().generate(ctx.cluster(), place, request, patience, context.clone());
-        begun.await.map_err(|(error, fault)| Refusal::from_call(&error, fault))
-    });
-    try_join_all(begun).await
+/// How many nodes can write texts by this model now, and one at least.
+fn nodes_of(ctx: &RequestContext<'_, '_>, model: &ModelName) -> usize {
+    let rows = ctx.cluster().members().members;
+    let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+    let members = present.filter_map(|row| row.member.as_ref());
+    let members = members.filter(|member| !member.draining && !member.cordoned);
+    let serves = |known: &ModelInfo| known.name == *model && known.state == ModelState::Ready;
+    members.filter(|member| member.models.iter().any(serves)).count().max(1)
 }
 
-/// How many likely tokens are told beside each.
-fn logprobs(form: Form, common: &Common<'_>) -> Result<Option<u8>, Fault> {
-    if common.echo == Some(true) || common.suffix.is_some_and(|suffix| suffix.get() != "null") {
-        return Err(invalid("echo and suffix are not served: leave them out"));
-    }
-    if common.best_of.is_some_and(|best_of| best_of > 1) {
-        return Err(invalid("best_of is not served: ask for n answers, and choose"));
-    }
-    let wanted = common.logprobs.map(RawValue::get);
-    match (form, wanted) {
-        (_, None | Some("null" | "false")) => match common.top_logprobs {
+/// How many likely tokens are told beside each. `logprobs` is a flag of a chat, and a number of a plain request.
+fn logprobs(form: Form, options: &mut TextOptions) -> Result<Option<u8>, Fault> {
+    let (wanted, top) = (options.asks_logprobs.take(), options.top_logprobs.take());
+    match (form, wanted.as_deref().map(RawValue::get)) {
+        (_, None | Some("null" | "false")) => match top {
             Some(1..) => Err(invalid("top_logprobs needs logprobs: true")),
             Some(0) | None => Ok(None),
         },
-        (Form::Chat, Some("true")) => Ok(Some(common.top_logprobs.unwrap_or_default())),
+        (Form::Chat, Some("true")) => Ok(Some(top.unwrap_or_default())),
         (Form::Chat, Some(_)) => Err(invalid("logprobs must be true or false; top_logprobs says how many")),
         (Form::Text, Some(number)) => {
             let number =
@@ -180,10 +179,13 @@ fn prompts(json: &RawValue) -> Result<Vec<Prompt<'_>>, Fault> {
     Ok(prompts.0.into_iter().map(|prompt| Prompt::Text { prompt }).collect())
 }
 
+/// A text that has begun, or waits for its turn.
+type NextText = BoxFuture<'static, Result<Begun, Refusal>>;
+
 /// The texts of one answer as events, in the order in which their tokens come.
 struct Events {
     head: Head,
-    texts: SelectAll<stream::BoxStream<'static, (usize, Result<GeneratedItem, Fault>)>>,
+    texts: SelectAll<stream::BoxStream<'static, (usize, Result<GeneratedItem, Refusal>)>>,
     has_usage: bool,
     next: NextEvent,
 }
@@ -197,14 +199,19 @@ enum NextEvent {
 }
 
 impl Events {
-    fn new(head: Head, texts: Vec<RunningText>, has_usage: bool) -> Self {
-        let texts = texts.into_iter().enumerate().map(|(index, text)| {
-            let items = stream::unfold(Some(text), |text| async move {
-                let mut text = text?;
-                match text.next().await {
-                    Ok(item) => item.map(|item| (Ok(item), Some(text))),
-                    Err(fault) => Some((Err(fault), None)),
-                }
+    fn new(head: Head, texts: impl Iterator<Item = NextText>, has_usage: bool) -> Self {
+        let texts = texts.enumerate().map(|(index, text)| {
+            let items = stream::once(text).flat_map(|text| {
+                stream::unfold(Some(text), |text| async move {
+                    let mut begun = match text? {
+                        Ok(begun) => begun,
+                        Err(refusal) => return Some((Err(refusal), None)),
+                    };
+                    match begun.text.next().await {
+                        Ok(item) => item.map(|item| (Ok(item), Some(Ok(begun)))),
+                        Err(fault) => Some((Err(fault.into()), None)),
+                    }
+                })
             });
             items.map(move |item| (index, item)).boxed()
         });
@@ -216,11 +223,11 @@ impl Events {
         let json = match self.next {
             NextEvent::Token => match self.texts.next().await {
                 Some((index, Ok(item))) => self.head.chunk(index, &item),
-                Some((_, Err(fault))) => {
+                Some((_, Err(refusal))) => {
                     // The status is long sent: the error is the last event.
                     self.texts.clear();
                     self.next = NextEvent::Nothing;
-                    error_body(&Refusal::from(fault))
+                    error_body(&refusal)
                 }
                 None if self.has_usage => {
                     self.next = NextEvent::Done;

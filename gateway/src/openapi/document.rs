@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 use super::schemas::{named, schemas};
 use crate::{
     openai,
-    route::{Content, Operation, operations},
+    route::{Content, Operation, Verb, operations},
 };
 
 const ABOUT: &str = "Lineside serves ONNX models on the machines that stand beside the line. Each gateway answers for the \
@@ -14,7 +14,7 @@ const ABOUT: &str = "Lineside serves ONNX models on the machines that stand besi
     `inference.GRPCInferenceService`, `grpc.health.v1` and reflection.";
 
 /// The groups of operations, with their words.
-pub(super) const TAGS: [(&str, &str); 7] = [
+pub(super) const TAGS: [(&str, &str); 8] = [
     (
         "Inference",
         "Run a model: the Open Inference Protocol v2 with Triton's extensions, and images as they are.",
@@ -22,6 +22,7 @@ pub(super) const TAGS: [(&str, &str); 7] = [
     ("Jobs", "Requests that are taken now and answered later, in the form of Replicate's predictions."),
     ("Models", "What models there are, what they take, what they have done."),
     ("Repository", "Load and unload models on every node that has them."),
+    ("Ollama", "The part of Ollama's API that language models and embeddings need."),
     ("OpenAI", "The part of OpenAI's API that language models and embeddings need."),
     ("JSON-RPC", "One table of methods over POST and WebSocket; QUIC serves the same."),
     ("Server", "Is it there, how is it, what does it say of itself."),
@@ -125,7 +126,9 @@ fn answers(operation: &Operation, path: &str) -> Value {
             "headers": headers_named(&names),
             "content": content(operation.gives),
         });
-        answers.insert("200".to_owned(), good);
+        // What is put there is new there.
+        let status = if operation.verb == Verb::Put { "201" } else { "200" };
+        answers.insert(status.to_owned(), good);
     }
     if let Some(status) = operation.job_status() {
         let taken = json!({
@@ -161,6 +164,8 @@ fn component_of(parameter: &str) -> &'static str {
         "repository" => "Repository",
         "owner" => "Owner",
         "id" => "JobId",
+        "region" => "Region",
+        "file" => "PageFile",
         _ => unreachable!("the table's paths have no other parameter, as a test makes sure"),
     }
 }
@@ -174,11 +179,19 @@ fn parameters() -> Value {
         "Repository": parameter("path", "repository", text(), "Any name: there is one repository."),
         "Owner": parameter("path", "owner", text(), "Any name: there is one owner."),
         "JobId": parameter("path", "id", text(), "The id of a job."),
+        "Region": parameter("path", "region", text(), "The client's name for a region of shared memory."),
+        "PageFile": parameter("path", "file", text(), "A file of the page, as the page names it."),
         "Prefer": parameter("header", "Prefer", text(), "`respond-async` makes a job of the request; `wait=5` waits so many seconds for its end."),
         "IdempotencyKey": parameter("header", "Idempotency-Key", json!({"type": "string", "maxLength": 255}),
             "The client's name for the request: sent again under the same name, it is the same job."),
         "CancelAfter": parameter("header", "Cancel-After", text(), "After this time the job is cancelled, for example 6m."),
-        "Limit": parameter("query", "limit", json!({"type": "integer", "minimum": 1, "maximum": 1000}), "How many jobs at most."),
+        "NotBefore": parameter("header", "Not-Before", text(), "The job does not run before, for example 2026-12-24T06:00:00Z."),
+        "Priority": parameter("header", "X-Priority", json!({"type": "integer", "minimum": 1, "maximum": 255}),
+            "Whose turn comes first among jobs: 1 is the highest."),
+        "Webhook": parameter("header", "Webhook", text(), "Who is told of the job, by a POST."),
+        "WebhookEventsFilter": parameter("header", "Webhook-Events-Filter", text(), "Of what: `start, completed`."),
+        "Limit": parameter("query", "limit", json!({"type": "integer", "minimum": 1, "maximum": 1000}), "How many at most."),
+        "AfterId": parameter("query", "after", text(), "Where the list goes on: the last `id` of the one before."),
         "Cursor": parameter("query", "cursor", text(), "Where the list goes on: from `next`."),
         "JobStatus": parameter("query", "status", json!({"type": "string", "enum": ["starting", "processing", "succeeded", "failed", "canceled"]}),
             "Only jobs in this state."),

@@ -2,7 +2,9 @@
 
 pub(crate) mod config;
 mod logging;
+mod push;
 mod repository;
+mod shared_memory;
 mod statistics;
 
 use std::collections::BTreeSet;
@@ -22,9 +24,11 @@ use crate::{
 
 pub(crate) use config::ModelConfig;
 pub(crate) use logging::{LogChange, LogSettings, logging};
+pub(crate) use push::repository_push;
 pub(crate) use repository::{
     Done, IndexRequest, IndexRow, Outcome, index, outcome, repository_change, repository_index,
 };
+pub(crate) use shared_memory::shared_memory;
 pub(crate) use statistics::{MemoryUsage, Responses, Statistics, statistics};
 
 /// `GET /v2`.

@@ -1,7 +1,10 @@
 //! Operations that make a model run.
 
 use super::{BINARY, EVENTS, Endpoint, FORM, JSON, Operation, TEXT};
-use crate::auth::Permission;
+use crate::{
+    auth::Permission,
+    route::{RPC, RPC_SOCKET},
+};
 
 pub(super) const OPERATIONS: &[Operation] = &[
     Operation::post(Endpoint::Infer, "infer", "Inference", "infer", &[
@@ -109,7 +112,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .needs(Permission::Models)
         .gives(&[(JSON, "OpenAiModel")])
         .refuses(&[404]),
-    Operation::post(Endpoint::Rpc, "rpc", "JSON-RPC", "rpc", &["/rpc"])
+    Operation::post(Endpoint::Rpc, RPC, "JSON-RPC", "rpc", &["/rpc"])
         .says(
             "Calls by JSON-RPC 2.0",
             "One call or a batch. Errors of calls come with status 200, in the member `error`; `rpc.discover` describes \
@@ -119,7 +122,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .takes(&[(JSON, "RpcRequest")])
         .gives(&[(JSON, "RpcResponse")])
         .also(&[(204, "There were only notifications: nothing is answered.")]),
-    Operation::get(Endpoint::RpcSocket, "rpc_socket", "JSON-RPC", "rpcSocket", &["/rpc/ws"])
+    Operation::get(Endpoint::RpcSocket, RPC_SOCKET, "JSON-RPC", "rpcSocket", &["/rpc/ws"])
         .upgrades()
         .says(
             "Calls by JSON-RPC 2.0 over a WebSocket",

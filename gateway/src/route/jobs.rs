@@ -1,6 +1,6 @@
 //! Operations about jobs.
 
-use super::{BINARY, EVENTS, Endpoint, FORM, JSON, Operation};
+use super::{BINARY, EVENTS, Endpoint, FORM, JSON, Operation, operation::OF_JOBS};
 use crate::{auth::Permission, jobs::Action};
 
 const fn get(
@@ -31,7 +31,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "In the form of Replicate's predictions. Any request that runs a model becomes a job, too, with the header \
          `Prefer: respond-async`. `Prefer: wait=5` holds the answer for up to so many seconds while the job runs.",
     )
-    .with(&["Prefer", "IdempotencyKey", "CancelAfter"])
+    .with(&OF_JOBS)
     .takes(&[(JSON, "NewJob")])
     .receipt(201)
     .refuses(&[404, 409, 422, 501, 503]),
@@ -40,6 +40,13 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .with(&["Limit", "Cursor", "JobStatus"])
         .gives(&[(JSON, "Jobs")])
         .refuses(&[501, 503]),
+    get(Action::AllEvents, "jobs_events", "getPredictionsEvents", &["/v1/predictions/events"])
+        .says(
+            "The changes of all your jobs, as events",
+            "Each `event: prediction` has the document of a job without its result, and its `id` resumes the stream after \
+             a break (Last-Event-ID). Without one, the stream begins now.",
+        )
+        .gives(&[(EVENTS, "Text")]),
     get(Action::Get, "job", "getPrediction", &["/v1/predictions/{id}"])
         .says("One job", "With its result, where that is JSON. Every gateway answers for every job.")
         .with(&["After", "WaitMs"])
@@ -73,13 +80,19 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .gives(&[(JSON, "File")])
         .refuses(&[501, 503]),
     get(Action::ListFiles, "files", "listFiles", &["/v1/files"])
-        .says("Your files at this gateway", "")
+        .says("Your files", "The latest first.")
+        .with(&["Limit", "AfterId"])
         .gives(&[(JSON, "Files")])
         .refuses(&[501, 503]),
     get(Action::GetFile, "file", "retrieveFile", &["/v1/files/{id}"])
         .says("One file", "")
         .gives(&[(JSON, "File")])
         .refuses(&[404, 410, 501, 503]),
+    get(Action::DeleteFile, "file", "deleteFile", &["/v1/files/{id}"])
+        .deletes()
+        .says("Delete a file", "Batches that were made of it go on.")
+        .gives(&[(JSON, "DeletedFile")])
+        .refuses(&[404, 409, 410, 501, 503]),
     get(Action::FileContent, "file_content", "downloadFile", &["/v1/files/{id}/content"])
         .says("Its content", "The file that a batch makes has a line for each request that was answered.")
         .gives(&[(BINARY, "Binary")])
@@ -93,7 +106,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .gives(&[(JSON, "Batch")])
         .refuses(&[501, 503]),
     get(Action::ListBatches, "batches", "listBatches", &["/v1/batches"])
-        .says("Your batches at this gateway", "")
+        .says("Your batches", "The latest first.")
+        .with(&["Limit", "AfterId"])
         .gives(&[(JSON, "Batches")])
         .refuses(&[501, 503]),
     get(Action::GetBatch, "batch", "retrieveBatch", &["/v1/batches/{id}"])

@@ -1,6 +1,6 @@
 //! Operations about models: what there is, and changes of it.
 
-use super::{Endpoint, JSON, Operation};
+use super::{BINARY, Endpoint, JSON, Operation};
 use crate::auth::Permission;
 
 pub(super) const OPERATIONS: &[Operation] = &[
@@ -71,4 +71,18 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .may_take(&[(JSON, "ChangeRequest")])
     .gives(&[(JSON, "Change")])
     .refuses(&[404, 503, 504]),
+    Operation::put(Endpoint::RepositoryPush, "repository_push", "Repository", "repositoryPush", &[
+        "/v2/repository/models/{model}",
+        "/v2/repository/models/{model}/versions/{version}",
+    ])
+    .says(
+        "Bring a model into the cluster",
+        "The body is an ONNX file, or a GGUF file of llama.cpp. It becomes the next version of the model, or the one in the \
+         path, and is copied to the nodes that shall have it. Needs a key with the method `repository.push`, which `models.*` \
+         does not include.",
+    )
+    .needs(Permission::Push)
+    .takes(&[(BINARY, "Binary")])
+    .gives(&[(JSON, "PushedModel")])
+    .refuses(&[408, 413, 503]),
 ];

@@ -18,13 +18,16 @@ pub(crate) const EVENTS: &str = "text/event-stream";
 const OF_WORK: [&str; 5] = ["RequestTimeoutMs", "RequestId", "Traceparent", "Affinity", "Explain"];
 
 /// Further headers of one that can be done later.
-const OF_JOBS: [&str; 3] = ["Prefer", "IdempotencyKey", "CancelAfter"];
+pub(super) const OF_JOBS: [&str; 7] =
+    ["Prefer", "IdempotencyKey", "CancelAfter", "NotBefore", "Priority", "Webhook", "WebhookEventsFilter"];
 
 /// What a request is sent with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verb {
     Get,
     Post,
+    Put,
+    Delete,
     /// A GET that turns the connection into a WebSocket.
     Upgrade,
 }
@@ -35,6 +38,8 @@ impl Verb {
         match self {
             Self::Get | Self::Upgrade => "get",
             Self::Post => "post",
+            Self::Put => "put",
+            Self::Delete => "delete",
         }
     }
 
@@ -43,6 +48,8 @@ impl Verb {
         match self {
             Self::Get => "GET, HEAD",
             Self::Post => "POST",
+            Self::Put => "PUT",
+            Self::Delete => "DELETE",
             Self::Upgrade => "GET",
         }
     }
@@ -51,6 +58,8 @@ impl Verb {
         match self {
             Self::Get => [Method::GET, Method::HEAD].contains(method),
             Self::Post => *method == Method::POST,
+            Self::Put => *method == Method::PUT,
+            Self::Delete => *method == Method::DELETE,
             Self::Upgrade => *method == Method::GET,
         }
     }
@@ -58,7 +67,7 @@ impl Verb {
     /// Whether a request makes the gateway or the cluster do something: looking on is left to browsers, which show no
     /// page what another host has answered.
     pub(crate) const fn acts(self) -> bool {
-        matches!(self, Self::Post | Self::Upgrade)
+        matches!(self, Self::Post | Self::Put | Self::Delete | Self::Upgrade)
     }
 }
 
@@ -144,6 +153,16 @@ impl Operation {
         Self { verb: Verb::Post, ..Self::get(endpoint, label, tag, id, paths) }
     }
 
+    pub(super) const fn put(
+        endpoint: Endpoint,
+        label: &'static str,
+        tag: &'static str,
+        id: &'static str,
+        paths: &'static [&'static str],
+    ) -> Self {
+        Self { verb: Verb::Put, ..Self::get(endpoint, label, tag, id, paths) }
+    }
+
     pub(super) const fn says(self, summary: &'static str, text: &'static str) -> Self {
         Self { summary, text, ..self }
     }
@@ -166,6 +185,10 @@ impl Operation {
 
     pub(super) const fn checks_itself(self) -> Self {
         Self { checks_itself: true, ..self }
+    }
+
+    pub(super) const fn deletes(self) -> Self {
+        Self { verb: Verb::Delete, ..self }
     }
 
     pub(super) const fn upgrades(self) -> Self {

@@ -3,6 +3,8 @@
 use super::{Endpoint, JSON, Operation, TEXT};
 use crate::auth::Permission;
 
+const HTML: &str = "text/html";
+
 pub(super) const OPERATIONS: &[Operation] = &[
     Operation::get(Endpoint::Live, "live", "Server", "live", &["/livez", "/v2/health/live"])
         .says("Whether the process answers", "Whatever the cluster does.")
@@ -45,8 +47,18 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .says("This document", "No key is asked for, whatever `gateway.keys` says.")
         .public()
         .gives(&[(JSON, "Document")]),
-    Operation::get(Endpoint::Docs, "docs", "Server", "docs", &["/docs", "/"])
+    Operation::get(Endpoint::Docs, "docs", "Server", "docs", &["/docs"])
         .says("The page that shows it", "No key is asked for, whatever `gateway.keys` says.")
         .public()
-        .gives(&[("text/html", "Text")]),
+        .gives(&[(HTML, "Text")]),
+    Operation::get(Endpoint::Page, "page", "Server", "page", &["/", "/page/{file}"])
+        .says(
+            "The cluster for people",
+            "A page that shows machines, models, requests and jobs, and tries models. The page itself needs no key; what it \
+             shows and does goes by that of whoever looks at it.",
+        )
+        .public()
+        .gives(&[(HTML, "Text"), ("text/javascript", "Text"), ("text/css", "Text"), ("image/svg+xml", "Text")])
+        .also(&[(304, "It is what the client has already.")])
+        .refuses(&[404]),
 ];

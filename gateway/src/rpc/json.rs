@@ -33,6 +33,8 @@ use crate::{
     jsonrpc::{self, Call, Document, Id, Outcome},
     oip::{self, InferRequest},
     request_context::RequestContext,
+    request_log::LoggedRequest,
+    route,
     shared::{has_run, shorter},
     socket::{Out, Outbox},
 };
@@ -40,12 +42,16 @@ use crate::{
 /// The notification with a part of a streamed result.
 pub(super) const ITEM: &str = "$/item";
 
+/// As much of a call's id as is written down: longer ones are none that anybody looks for.
+const ID_CHARS_MAX: usize = 64;
+
 /// `POST /rpc`.
 pub(crate) async fn answer(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
     let (bytes, room) = ctx.json().await?;
     let _place = ctx.enter()?;
     let document = Document::read(&bytes);
     let mut asker = Asker::new(ctx.gateway, &ctx.caller, Wire::Http, ctx.arrived(), document.entries().len());
+    asker.id = ctx.state.id.to_str().unwrap_or_default().to_owned();
     (asker.timeout, asker.traceparent) = (ctx.timeout, head::traceparent(&ctx.head.headers));
     asker.affinity = head::affinity(&ctx.head.headers)?;
     // The request has paid for its first call at the gateway, and has that one's place.
@@ -72,6 +78,10 @@ pub(crate) struct Asker<'a> {
     pub(crate) caller: &'a Caller,
     wire: Wire,
     pub(crate) arrived: Instant,
+    /// The `X-Request-Id` of the request, or of the one that became the connection.
+    pub(crate) id: String,
+    /// Whether each inference is written down by itself: that of a single request is its own.
+    is_logged: bool,
     /// The time that the request's head names.
     pub(crate) timeout: Option<Duration>,
     pub(crate) traceparent: Option<String>,
@@ -112,6 +122,8 @@ impl<'a> Asker<'a> {
             caller,
             wire,
             arrived,
+            id: String::new(),
+            is_logged: wire == Wire::Socket || entries > 1,
             timeout: None,
             traceparent: None,
             affinity: None,
@@ -123,7 +135,8 @@ impl<'a> Asker<'a> {
         }
     }
 
-    pub(super) fn record(&self, worked: Worked) {
+    pub(super) fn record(&self, logged: &mut LoggedRequest, worked: Worked) {
+        logged.flight = Some(worked.flight);
         self.work.lock().unwrap_or_else(PoisonError::into_inner).push(worked);
     }
 
@@ -193,8 +206,17 @@ impl Asker<'_> {
                 work(cluster, asked, deadline).await?
             }
             RpcCall::Jobs(request) => Given::Jobs(jobs::rpc::call(self.gateway, self.caller, request).await?),
-            RpcCall::Infer => return self.infer(row, call).await,
-            RpcCall::Generate => return self.generate(row, call).await,
+            RpcCall::Ready(given) => *given,
+            RpcCall::Infer => {
+                let mut logged = self.logged(call);
+                let outcome = self.infer(row, call, &mut logged).await;
+                return self.end_logged(logged, outcome);
+            }
+            RpcCall::Generate => {
+                let mut logged = self.logged(call);
+                let outcome = self.generate(row, call, &mut logged).await;
+                return self.end_logged(logged, outcome);
+            }
             RpcCall::Discover => {
                 return self.held(discover::document().to_owned(), shared.bodies.reserve(0)?);
             }
@@ -207,7 +229,27 @@ impl Asker<'_> {
         self.held(json, room)
     }
 
-    async fn infer(&self, row: &Row, call: &Call<'_>) -> Outcome {
+    fn logged(&self, call: &Call<'_>) -> LoggedRequest {
+        let own = call.id.map_or("", |id| id.get()).trim_matches('"');
+        let own: String = own.chars().take(ID_CHARS_MAX).collect();
+        let route = if self.wire == Wire::Socket { route::RPC_SOCKET } else { route::RPC };
+        LoggedRequest::new(format!("{}/{own}", self.id), route, self.arrived)
+    }
+
+    fn end_logged(&self, logged: LoggedRequest, outcome: Outcome) -> Outcome {
+        if self.is_logged {
+            logged.end_as(&self.gateway.shared, outcome.as_ref());
+        }
+        outcome
+    }
+
+    /// The trace of what an inference asks of nodes, where its params name one.
+    pub(super) fn trace(&self, logged: &mut LoggedRequest, extra: &Extra) -> Option<String> {
+        let traceparent = extra.traceparent().or_else(|| self.traceparent.clone());
+        if self.is_logged { logged.trace(&self.gateway.shared, traceparent) } else { traceparent }
+    }
+
+    async fn infer(&self, row: &Row, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
         let shared = &*self.gateway.shared;
         let (extra, request) = inference(call.params)?;
         let items = self.items.as_ref().zip(call.id).filter(|_| extra.stream);
@@ -216,6 +258,7 @@ impl Asker<'_> {
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
         let model = request.params.model.clone();
+        logged.is_for(model.as_str());
         may(shared, self.caller, row, Some(model.as_str()))?;
         self.gateway.charge_more(self.caller, Cost { calls: 0, bytes: 0, model: Some(model.as_str()) })?;
         let made = shared.bodies.reserve(request.made)?;
@@ -225,7 +268,7 @@ impl Asker<'_> {
         }
         let timeout = shorter(shorter(self.timeout, extra.timeout()), request.timeout);
         let context = CallContext {
-            traceparent: extra.traceparent().or_else(|| self.traceparent.clone()),
+            traceparent: self.trace(logged, &extra),
             priority: request.priority,
             session: request.session,
             affinity: shared.affinity(self.caller, request.affinity.or_else(|| self.affinity.clone())),
@@ -237,12 +280,12 @@ impl Asker<'_> {
         let (reply, mut room) = answered.map_err(|(error, fault)| {
             let node = error.node();
             let attempts = error.attempts();
-            self.record(Worked { node, attempts, flight: Flight::failed(node, attempts) });
+            self.record(logged, Worked { node, attempts, flight: Flight::failed(node, attempts) });
             fault
         })?;
         let node = Some(reply.report.node);
         let attempts = reply.report.attempts;
-        self.record(Worked { node, attempts, flight: Flight::from(&reply.report) });
+        self.record(logged, Worked { node, attempts, flight: Flight::from(&reply.report) });
         drop(made);
         let answer = oip::write(reply, request.id.as_deref(), &request.wants)?;
         room.grow(answer.json.len()).map_err(has_run)?;

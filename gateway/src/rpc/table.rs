@@ -1,8 +1,9 @@
 //! The methods of the gateway, on every wire: one row each.
 
-use lineside_wire::{Fault, FaultCode, method};
+use lineside_wire::{Fault, FaultCode, gateway_method, method};
 
 use crate::{
+    Order,
     auth::Permission,
     jobs::{self, rpc::Call},
 };
@@ -31,8 +32,16 @@ pub(crate) enum Method {
     Jobs(jobs::rpc::Call),
     ClusterMembers,
     ClusterStatus,
+    JobsSubscribe,
     /// Over QUIC the member itself serves it, before the gateway is asked.
     ClusterWatch,
+    GatewayActivity,
+    GatewayWatch,
+    RequestsList,
+    RequestsGet,
+    /// Over QUIC the member itself takes orders, from administrators.
+    Member(Order),
+    TokensCreate,
     Health,
     Discover,
 }
@@ -64,8 +73,12 @@ pub(crate) struct Row {
 /// The document of all this. OpenRPC gives it its name.
 const DISCOVER: &str = "rpc.discover";
 
+/// The changes of all jobs, on the wire that has notifications.
+pub(crate) const JOBS_SUBSCRIBE: &str = "jobs.subscribe";
+
 const ALL: &[Wire] = &[Wire::Http, Wire::Socket, Wire::Quic];
 const JSON: &[Wire] = &[Wire::Http, Wire::Socket];
+const SOCKET: &[Wire] = &[Wire::Socket];
 const STREAMED: &[Wire] = &[Wire::Socket, Wire::Quic];
 
 const fn needed(name: &'static str, schema: &'static str, summary: &'static str) -> Param {
@@ -114,6 +127,9 @@ const GENERATE: &[Param] = &[
     optional("version", "ModelVersion", "Which version; the latest that is ready when it is left out."),
     optional("prompt", "Text", "The text that goes on; or else messages."),
     optional("messages", "ChatMessages", "The conversation that is answered."),
+    optional("tools", "ChatTools", "What the model may call, in a conversation."),
+    optional("tool_choice", "ToolChoice", "Whether it calls tools; as it thinks best when it is left out."),
+    optional("response_format", "ResponseFormat", "What the answer must look like."),
     optional("max_tokens", "Count", "Most tokens of the answer; as many as the context has room for."),
     optional(
         "temperature",
@@ -126,6 +142,12 @@ const GENERATE: &[Param] = &[
         "Draws from the likeliest tokens only, which together have this probability.",
     ),
     optional("top_k", "Count", "Draws from so many of the likeliest tokens only."),
+    optional("chat_template_kwargs", "TemplateOptions", "What the model's chat template is told."),
+    optional(
+        "min_p",
+        "Number",
+        "Draws from tokens only that are at least so likely, as a part of the likeliest.",
+    ),
     optional("repetition_penalty", "Number", "Above 1, tokens that were there before become less likely."),
     optional("seed", "Count", "The same seed gives the same text again."),
     optional("stop", "Texts", "Texts that end the answer, and are no part of it."),
@@ -151,6 +173,12 @@ const fn of_jobs(
     row(Method::Jobs(call), name, Some(Permission::Infer), takes, gives, summary)
 }
 
+/// An operator's order to one machine.
+const fn of_member(order: Order, permission: Permission, summary: &'static str) -> Row {
+    const NODE: &[Param] = &[needed("node", "NodeId", "Which machine, by its id.")];
+    Row { wires: JSON, ..row(Method::Member(order), order.method(), Some(permission), NODE, "Done", summary) }
+}
+
 const SUBMIT: &[Param] = &[
     optional("model", "Text", "Which model, as NAME or NAME:VERSION."),
     optional("input", "Parameters", "Its inputs by their names, as generate takes them."),
@@ -165,6 +193,7 @@ const SUBMIT: &[Param] = &[
     optional("cancel_after", "Text", "It is cancelled after this time, for example 6m."),
     optional("priority", "Count", "1 is the highest."),
     optional("webhook", "Text", "Who is told of it, by a POST."),
+    optional("webhook_events_filter", "Texts", "Of what: start, completed; both when it is left out."),
     optional("wait_s", "Count", "How long the answer waits for its end, in seconds."),
 ];
 
@@ -273,6 +302,21 @@ pub(crate) const TABLE: &[Row] = &[
         "Job",
         "The job, once it has another revision; the same one when the time is over.",
     ),
+    Row {
+        wires: &[Wire::Socket],
+        ..row(
+            Method::JobsSubscribe,
+            JOBS_SUBSCRIBE,
+            Some(Permission::Infer),
+            &[optional(
+                "cursor",
+                "Text",
+                "That of the last notification, to go on behind it; without, from now.",
+            )],
+            "Subscription",
+            "The caller's jobs whenever one changes, as notifications $/subscription, until $/unsubscribe.",
+        )
+    },
     row(
         Method::ClusterMembers,
         method::CLUSTER_MEMBERS,
@@ -298,6 +342,69 @@ pub(crate) const TABLE: &[Row] = &[
             &[],
             "Subscription",
             "The members at once and at each change, as notifications $/subscription, until $/unsubscribe.",
+        )
+    },
+    row(
+        Method::GatewayActivity,
+        method::GATEWAY_ACTIVITY,
+        Some(Permission::Statistics),
+        &[],
+        "ActivityResult",
+        "What this gateway's callers had models do in the last hour, minute by minute.",
+    ),
+    Row {
+        wires: SOCKET,
+        ..row(
+            Method::GatewayWatch,
+            gateway_method::GATEWAY_WATCH,
+            None,
+            &[],
+            "Subscription",
+            "What the page shows: members, models and activity of all gateways, as far as the caller may see them. Parts \
+             that have not changed are left out.",
+        )
+    },
+    Row {
+        wires: JSON,
+        ..row(
+            Method::RequestsList,
+            gateway_method::REQUESTS_LIST,
+            Some(Permission::Statistics),
+            &[optional("after", "Count", "The number of a request: only later ones.")],
+            "RequestsResult",
+            "The last requests of this gateway, and its last errors.",
+        )
+    },
+    Row {
+        wires: JSON,
+        ..row(
+            Method::RequestsGet,
+            gateway_method::REQUESTS_GET,
+            Some(Permission::Pictures),
+            &[needed("id", "Text", "The X-Request-Id of a request.")],
+            "KeptRequest",
+            "The picture of a request with its answer, where gateway.recent has them kept.",
+        )
+    },
+    of_member(Order::Cordon, Permission::Cordon, "Has a machine take no new work."),
+    of_member(Order::Undrain, Permission::Cordon, "Has a machine take work again."),
+    of_member(Order::Drain, Permission::Drain, "Has a machine finish what it has, leave, and end."),
+    Row {
+        wires: JSON,
+        ..row(
+            Method::TokensCreate,
+            gateway_method::TOKENS_CREATE,
+            Some(Permission::Invite),
+            &[
+                optional(
+                    "role",
+                    "Text",
+                    "What the machine may be: node, gateway or client; node when it is left out.",
+                ),
+                optional("name", "Text", "Its name; it chooses one itself when it is left out."),
+            ],
+            "Invitation",
+            "Makes the line with which one machine joins, where the authority's key is.",
         )
     },
     row(Method::Health, method::HEALTH, None, &[], "Health", "Whether the gateway takes new work."),
@@ -369,8 +476,8 @@ mod tests {
     }
 
     #[test]
-    fn only_health_and_the_document_are_for_everybody() {
+    fn only_health_and_the_document_are_for_everybody_and_news_are_of_what_the_caller_may_see() {
         let free: Vec<_> = TABLE.iter().filter(|row| row.permission.is_none()).map(|row| row.name).collect();
-        assert_eq!(free, ["health", "rpc.discover"]);
+        assert_eq!(free, ["gateway.watch", "health", "rpc.discover"]);
     }
 }

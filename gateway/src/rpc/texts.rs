@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 
-use lineside_wire::{CallContext, Fault, FaultCode, FinishReason, GeneratedEnd, GeneratedItem, ModelName};
+use lineside_wire::{
+    CallContext, Fault, FaultCode, FinishReason, GeneratedEnd, GeneratedItem, ModelName, ToolCall,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -16,12 +18,13 @@ use crate::{
     explain::Flight,
     generation::{self, Prompt, RunningText, TextOptions, TextRequest, WholeText},
     jsonrpc::{self, Call, Id, Outcome},
+    request_log::LoggedRequest,
     shared::shorter,
     socket::{Out, Outbox},
 };
 
 impl Asker<'_> {
-    pub(super) async fn generate(&self, row: &Row, call: &Call<'_>) -> Outcome {
+    pub(super) async fn generate(&self, row: &Row, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
         let shared = &self.gateway.shared;
         let cluster = &*self.gateway.cluster;
         let (extra, options, params) = text(call.params)?;
@@ -37,28 +40,30 @@ impl Asker<'_> {
         let models = cluster.models();
         let found = generation::find(&models, model.as_deref(), version.as_deref())?;
         let model = found.0.name.clone();
+        logged.is_for(model.as_str());
         may(shared, self.caller, row, Some(model.as_str()))?;
         self.gateway.charge_more(self.caller, Cost { calls: 0, bytes: 0, model: Some(model.as_str()) })?;
         let request = TextRequest::new(found, version.is_some(), &options, &prompt)?;
         drop(models);
-        let patience = shared.patience(shorter(self.timeout, extra.timeout()));
+        let timeout = shorter(self.timeout, extra.timeout());
         let context = CallContext {
-            traceparent: extra.traceparent().or_else(|| self.traceparent.clone()),
+            traceparent: self.trace(logged, &extra),
             affinity: shared.affinity(self.caller, self.affinity.clone()),
             ..CallContext::default()
         };
-        let begun = shared.generate(cluster, None, request, patience, context).await;
+        let begun = shared.generate(cluster, None, request, timeout, context).await;
         let text = begun.map_err(|(error, fault)| {
             let node = error.node();
             let attempts = error.attempts();
-            self.record(Worked { node, attempts, flight: Flight::failed(node, attempts) });
+            self.record(logged, Worked { node, attempts, flight: Flight::failed(node, attempts) });
             fault
         })?;
+        logged.flight = Some(Flight::failed(Some(text.node()), text.attempts()));
         let written = match items {
             Some((outbox, id)) => stream_text(outbox, id, &model, text).await?,
             None => {
-                let WholeText { text, end, .. } = text.whole().await?;
-                GeneratedText::new(&model, end, Some(text), None)
+                let WholeText { text, tool_calls, end, .. } = text.whole().await?;
+                GeneratedText { tool_calls, ..GeneratedText::new(&model, end, Some(text), None) }
             }
         };
         let json = serde_json::to_string(&written).map_err(|error| broken(&error))?;
@@ -116,6 +121,8 @@ struct GeneratedText<'a> {
     model: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tool_calls: Vec<ToolCall>,
     #[serde(skip_serializing_if = "Option::is_none")]
     items: Option<u64>,
     finish_reason: Option<FinishReason>,
@@ -142,7 +149,8 @@ impl<'a> GeneratedText<'a> {
             completion_tokens: end.completion_tokens,
         });
         let finish_reason = end.map(|end| end.reason);
-        Self { model: model.as_str(), text, items, finish_reason, usage: usage.unwrap_or_default() }
+        let usage = usage.unwrap_or_default();
+        Self { model: model.as_str(), text, tool_calls: Vec::new(), items, finish_reason, usage }
     }
 }
 

@@ -56,7 +56,10 @@ pub(super) fn shown(headers: &HeaderMap) -> HeaderMap {
         let copies = values.filter_map(|value| HeaderValue::from_bytes(value.as_bytes()).ok());
         copies.map(move |value| (name.clone(), value))
     };
-    [API_KEY, header::AUTHORIZATION, FORWARDED_FOR].into_iter().flat_map(copy).collect()
+    [API_KEY, header::AUTHORIZATION, header::SEC_WEBSOCKET_PROTOCOL, FORWARDED_FOR]
+        .into_iter()
+        .flat_map(copy)
+        .collect()
 }
 
 /// Why a request becomes no WebSocket.

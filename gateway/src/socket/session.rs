@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::HeaderMap;
-use lineside_wire::{BATCH_ENTRIES_MAX, Empty, Fault, FaultCode, method};
+use lineside_wire::{BATCH_ENTRIES_MAX, Empty, Fault, FaultCode, gateway_method, method};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::{
@@ -19,16 +19,20 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Out, Outbox, watch::Watch};
+use super::{
+    Out, Outbox,
+    watch::{Subject, Watch},
+};
 use crate::{
     auth::{Caller, Cost, Origin},
     body::Reserved,
     gateway::Gateway,
+    jobs::feed::Feed,
     jsonrpc::{self, Call, Document, Id, Outcome},
     rpc::{
         self,
         json::{Asker, Json},
-        table::{self, Wire},
+        table::{self, JOBS_SUBSCRIBE, Method, Wire},
     },
 };
 
@@ -36,7 +40,7 @@ use crate::{
 /// every batch finds its places in the end.
 const CALLS_MAX: usize = BATCH_ENTRIES_MAX;
 
-/// Subscriptions of one connection. There is one thing to subscribe to, so more than a few are a mistake.
+/// Subscriptions of one connection. There are two things to subscribe to, so more than a few are a mistake.
 const SUBSCRIPTIONS_MAX: usize = 8;
 
 /// Ends a subscription.
@@ -48,6 +52,8 @@ const OWN: &str = "$/";
 /// Who asks, from the request that became the connection.
 pub(super) struct Asking {
     pub(super) gateway: Arc<Gateway>,
+    /// The `X-Request-Id` of that request.
+    pub(super) id: String,
     pub(super) origin: Origin,
     /// The headers that say who calls.
     pub(super) shown: HeaderMap,
@@ -77,6 +83,13 @@ struct Subscription {
     subscription: String,
 }
 
+/// The params of `jobs.subscribe`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Behind {
+    cursor: String,
+}
+
 impl Session {
     pub(super) fn new(asking: Asking, outbox: Outbox) -> Self {
         let places = Semaphore::new(CALLS_MAX);
@@ -100,6 +113,7 @@ impl Session {
         let mut asker = Asker::new(gateway, &caller, Wire::Socket, Instant::now(), entries);
         (asker.timeout, asker.traceparent, asker.affinity) =
             (*timeout, traceparent.clone(), affinity.clone());
+        asker.id.clone_from(&self.asking.id);
         asker.items = Some(self.outbox.clone());
         let cost = Cost { calls: 0, bytes: text.len() as u64, model: None };
         let refused = gateway.charge_more(&caller, cost).err();
@@ -161,7 +175,8 @@ impl Session {
             }
         };
         let outcome = async {
-            if call.method == method::CLUSTER_WATCH {
+            if [method::CLUSTER_WATCH, gateway_method::GATEWAY_WATCH, JOBS_SUBSCRIBE].contains(&&*call.method)
+            {
                 self.subscribe(asker, watches, &call)
             } else {
                 asker.call(call).await
@@ -187,15 +202,23 @@ impl Session {
         gateway.charge_more(caller, Cost::ONE)?;
         let row = table::find(&call.method, Wire::Socket)?;
         rpc::read(&gateway.shared, caller, row, &Json(call.params))?;
-        let changes = gateway.cluster.changes().ok_or_else(|| {
-            Fault::new(FaultCode::MethodNotFound, "this gateway is not told of changes: ask cluster.members")
-        })?;
+        let subject = match row.method {
+            Method::JobsSubscribe => {
+                let Behind { cursor } = rpc::json::params(call.params)?;
+                Subject::Jobs(Box::new(Feed::new(gateway, caller, &cursor)?))
+            }
+            Method::GatewayWatch => Subject::Page(gateway.shared.feed.subscribe()),
+            _ => Subject::Members(gateway.cluster.changes().ok_or_else(|| {
+                let text = "this gateway is not told of changes: ask cluster.members";
+                Fault::new(FaultCode::MethodNotFound, text)
+            })?),
+        };
         // A notification would never learn the name of its subscription.
         if call.id.is_none() {
             return rpc::json::result(&Empty {});
         }
         let (number, ends) = self.watches().open()?;
-        watches.lock().unwrap_or_else(PoisonError::into_inner).push(Watch { number, ends, changes });
+        watches.lock().unwrap_or_else(PoisonError::into_inner).push(Watch { number, ends, subject });
         rpc::json::result(&Subscription { subscription: number.to_string() })
     }
 

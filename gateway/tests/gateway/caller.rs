@@ -180,6 +180,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Caller<S> {
         }
     }
 
+    /// Reads until this comes, and gives all up to there.
+    pub(crate) async fn text_until(&mut self, end: &str) -> String {
+        let found = async {
+            loop {
+                let text = String::from_utf8_lossy(&self.unread).into_owned();
+                if text.contains(end) {
+                    return text;
+                }
+                assert!(self.read().await, "closed without {end:?}: {text}");
+            }
+        };
+        timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("{end:?} does not come"))
+    }
+
     /// Reads what there is; false at the end.
     async fn read(&mut self) -> bool {
         let mut piece = [0; 4096];

@@ -5,11 +5,16 @@ use serde_json::{Value, json};
 use crate::{
     gate::Gate,
     jobs,
+    line::PRESS,
     socket::{Socket, Words},
+    tasks,
 };
 
 /// Stands for the id of a job that there is.
 const JOB: &str = "of a job";
+
+/// The id of a request whose picture is kept.
+const PICTURE: &str = "part-7";
 
 /// A call of each method that brings a result.
 pub(crate) fn calls() -> Vec<(&'static str, Value)> {
@@ -31,9 +36,18 @@ pub(crate) fn calls() -> Vec<(&'static str, Value)> {
         ("jobs.cancel", json!({"id": JOB})),
         ("jobs.retry", json!({"id": JOB})),
         ("jobs.watch", json!({"id": JOB})),
+        ("jobs.subscribe", json!({})),
         ("cluster.members", json!({})),
         ("cluster.status", json!({})),
         ("cluster.watch", json!({})),
+        ("gateway.activity", json!({})),
+        ("gateway.watch", json!({})),
+        ("requests.list", json!({})),
+        ("requests.get", json!({"id": PICTURE})),
+        ("member.cordon", json!({"node": PRESS})),
+        ("member.undrain", json!({"node": PRESS})),
+        ("member.drain", json!({"node": PRESS})),
+        ("tokens.create", json!({"role": "gateway", "name": "hall"})),
         ("health", json!({})),
         ("rpc.discover", json!({})),
     ]
@@ -80,14 +94,19 @@ fn check(document: &Value, schema: &Value, value: &Value, at: &str) {
 
 #[tokio::test]
 async fn every_method_of_the_document_is_served_and_takes_and_gives_what_it_says() {
-    let gate = Gate::with(lineside_gateway::GatewayConfig {
-        model_control: lineside_gateway::ModelControl::Open,
-        ..crate::gate::config()
-    });
+    let gate = tasks::gate_with(lineside_gateway::GatewayConfig { recent: 1, ..crate::gate::config() });
     gate.line.further.lock().unwrap().push(crate::language::talk());
     let _home = jobs::take_without_running(&gate);
-    let taken = gate.caller().await.post("/v1/predictions", r#"{"model":"add","input":{}}"#).await.json();
-    let mut socket = Socket::open(&gate).await;
+    // Who started the gateway may do all of it.
+    let login = gate.shared.make_login().to_string();
+    let own = [("X-Api-Key", login.as_str())];
+    let job = r#"{"model":"add","input":{}}"#;
+    let taken = gate.caller().await.post_with("/v1/predictions", &own, job).await.json();
+    let named = [("X-Request-Id", PICTURE)];
+    let picture = b"\xff\xd8\xff\xe0 made up";
+    let judged = gate.caller().await.post_with("/v2/models/surface/predict", &named, picture).await;
+    assert_eq!(judged.status, 200, "{}", judged.text());
+    let mut socket = Socket::open_with_key(&gate, &login).await;
     let document = socket.call("rpc.discover", &json!({})).await["result"].clone();
     let methods = document["methods"].as_array().unwrap();
     let names: Vec<_> = methods.iter().map(|method| method["name"].as_str().unwrap()).collect();
@@ -105,7 +124,7 @@ async fn every_method_of_the_document_is_served_and_takes_and_gives_what_it_says
         let answer = socket.call(name, &params).await;
         assert!(answer.get("result").is_some(), "{name}: {answer}");
         check(&document, &method["result"]["schema"], &answer["result"], name);
-        if name == "cluster.watch" {
+        if name.ends_with(".watch") && name != "jobs.watch" {
             let Words::Text(news) = socket.hear().await else { panic!("no news") };
             assert_eq!(news["method"], "$/subscription");
         }

@@ -54,6 +54,22 @@ async fn a_text_comes_whole_or_token_by_token_and_says_what_it_took() {
 }
 
 #[tokio::test]
+async fn more_prompts_than_a_node_writes_at_once_take_turns() {
+    let gate = gate();
+    let mut caller = gate.caller().await;
+    let ask = |stream: bool| json!({"prompt": vec!["Why?"; 12], "n": 2, "stream": stream}).to_string();
+    let answer = caller.post("/v1/completions", ask(false)).await.json();
+    let texts: Vec<_> = answer["choices"].as_array().unwrap().iter().map(|choice| &choice["text"]).collect();
+    assert_eq!(texts, [&json!("1 2 3 "); 24]);
+    let told = events(&caller.post("/v1/completions", ask(true)).await);
+    let ends = told.iter().filter(|event| event["choices"][0]["finish_reason"] == "length").count();
+    assert_eq!((ends, told.last()), (24, Some(&Value::Null)));
+    // What is wrong with one of the first has a status.
+    let body = json!({"prompt": ["Why?", "busy"], "stream": true}).to_string();
+    assert_eq!(caller.post("/v1/completions", body).await.status, 503);
+}
+
+#[tokio::test]
 async fn a_text_that_breaks_off_says_so_in_its_last_event() {
     let gate = gate();
     let mut caller = gate.caller().await;

@@ -1,23 +1,29 @@
 //! Requests that are taken now and answered later.
 
-use std::{path::Path, sync::atomic::Ordering, time::Duration};
+use std::{
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
-use lineside_gateway::{Jobs, JobsConfig, Shared};
-use lineside_wire::{ModelState, NodeId, testing};
+use lineside_brokers::{Brokers, Member};
+use lineside_gateway::{GatewayConfig, Jobs, JobsConfig, Shared};
+use lineside_wire::{ClusterId, ModelState, NodeId, testing};
 use serde_json::{Value, json};
 
 use crate::{
     caller::{Caller, Reply},
     gate::{Gate, config, eventually},
     keys::Office,
+    socket::{Socket, Words},
 };
 
 const ECHO: &str = "/v2/models/echo/infer";
 const LATER: (&str, &str) = ("Prefer", "respond-async");
 
 /// A gateway that takes jobs.
-struct Plant {
-    gate: Gate,
+pub(crate) struct Plant {
+    pub(crate) gate: Gate,
     home: tempfile::TempDir,
 }
 
@@ -26,9 +32,13 @@ impl Plant {
         Self::with(JobsConfig::default())
     }
 
-    fn with(config: JobsConfig) -> Self {
+    pub(crate) fn with(jobs: JobsConfig) -> Self {
+        Self::with_gateway(jobs, config())
+    }
+
+    fn with_gateway(jobs: JobsConfig, config: GatewayConfig) -> Self {
         let home = tempfile::tempdir().unwrap();
-        let gate = gate(home.path(), config);
+        let gate = gate(home.path(), jobs, config);
         gate.shared.set_keys(Vec::new());
         Self { gate, home }
     }
@@ -41,11 +51,11 @@ impl Plant {
     }
 }
 
-fn gate(home: &Path, jobs: JobsConfig) -> Gate {
-    let shared = Shared::new(config());
+fn gate(home: &Path, jobs: JobsConfig, config: GatewayConfig) -> Gate {
+    let shared = Shared::new(config);
     // The disk of the machine that tests is not the subject.
     let jobs = JobsConfig { disk_free_percent: 0, ..jobs };
-    shared.set_jobs(Jobs::open(&home.join("jobs"), NodeId::from_bytes([1; 16]), jobs).unwrap());
+    shared.set_jobs(open(&home.join("jobs"), jobs));
     Gate::on(shared)
 }
 
@@ -53,8 +63,14 @@ fn gate(home: &Path, jobs: JobsConfig) -> Gate {
 pub(crate) fn take_without_running(gate: &Gate) -> tempfile::TempDir {
     let home = tempfile::tempdir().unwrap();
     let config = JobsConfig { disk_free_percent: 0, ..JobsConfig::default() };
-    gate.shared.set_jobs(Jobs::open(home.path(), NodeId::from_bytes([1; 16]), config).unwrap());
+    gate.shared.set_jobs(open(home.path(), config));
     home
+}
+
+fn open(directory: &Path, config: JobsConfig) -> Arc<Jobs> {
+    let member = NodeId::from_bytes([1; 16]);
+    let brokers = Brokers::new(Vec::new(), Member { id: member, name: String::new() }, 0);
+    Jobs::open(directory, (ClusterId::from_bytes([1; 16]), member), config, brokers).unwrap()
 }
 
 fn request(value: f32) -> String {
@@ -183,6 +199,49 @@ async fn what_could_never_run_is_refused_before_it_is_taken() {
 }
 
 #[tokio::test]
+async fn every_job_can_have_a_time_a_priority_and_somebody_who_is_told() {
+    let plant = Plant::open();
+    let mut caller = plant.gate.caller().await;
+    let later = [LATER, ("Not-Before", "2099-12-24T06:00:00Z"), ("X-Priority", "3"), ("Cancel-After", "6m")];
+    let job = caller.post_with(ECHO, &later, request(1.0)).await.json();
+    let said = [&job["status"], &job["scheduled_at"], &job["priority"]];
+    assert_eq!(said, [&json!("starting"), &json!("2099-12-24T06:00:00.000Z"), &json!(3)], "{job}");
+    assert!(job["cancel_at"].is_string(), "{job}");
+    // What the body says goes first.
+    let input = json!({"model": "echo", "input": {"x": [[1.0, 2.0]]}, "priority": 1}).to_string();
+    let job = caller.post_with("/v1/predictions", &later[1..], input).await.json();
+    assert_eq!([&job["scheduled_at"], &job["priority"]], [said[1], &json!(1)], "{job}");
+    for wrong in [
+        ("Not-Before", "soon"),
+        ("X-Priority", "0"),
+        ("Webhook", "http://not.listed/"),
+        ("Cancel-After", "0"),
+    ] {
+        assert_eq!(caller.post_with(ECHO, &[LATER, wrong], request(1.0)).await.status, 400, "{wrong:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_body_over_the_limit_is_no_job() {
+    let plant =
+        Plant::with_gateway(JobsConfig::default(), GatewayConfig { body_bytes_max: 1000, ..config() });
+    let long = "x".repeat(1001);
+    let refused = plant.gate.caller().await.post_with(ECHO, &[LATER], long).await;
+    assert_eq!(refused.status, 413, "{}", refused.text());
+    let list = plant.gate.caller().await.get("/v1/predictions").await.json();
+    assert_eq!(list["results"], json!([]));
+}
+
+#[tokio::test]
+async fn a_result_that_nobody_fetches_is_gone_one_day() {
+    let plant = Plant::with(JobsConfig { keep_results: Duration::ZERO, ..JobsConfig::default() });
+    let mut caller = plant.gate.caller().await;
+    let path = location(&caller.post_with(ECHO, &[LATER], request(1.0)).await);
+    eventually("it is deleted", async || caller.get(&path).await.status == 410).await;
+    assert_eq!(caller.get(&format!("{path}/output")).await.json()["error"]["code"], "job_gone");
+}
+
+#[tokio::test]
 async fn a_full_store_says_so_and_live_requests_are_served() {
     let plant = Plant::with(JobsConfig { count_max: 1, ..JobsConfig::default() });
     let mut caller = plant.gate.caller().await;
@@ -282,7 +341,7 @@ async fn what_was_taken_is_there_after_a_restart_and_runs() {
     before.line.go.add_permits(1);
     before.closed().await.unwrap();
 
-    let after = gate(home.path(), JobsConfig::default());
+    let after = gate(home.path(), JobsConfig::default(), config());
     let mut caller = after.caller().await;
     let job = caller.get(&path).await.json();
     assert_eq!((&job["status"], &job["attempts"]), (&json!("succeeded"), &json!(1)), "what ran was finished");
@@ -312,66 +371,6 @@ async fn changes_come_as_events_that_can_be_resumed() {
     let text = caller.reply().await.text();
     assert!(text.starts_with("id: 1.succeeded\nevent: prediction\ndata: {"), "{text}");
     assert_eq!(text.matches("event:").count(), 1, "{text}");
-}
-
-/// A program that wants to be told of jobs, on this machine. Gives what it was told, and answers with each status in turn.
-async fn receiver(statuses: [u16; 2]) -> (std::net::SocketAddr, tokio::task::JoinSet<Vec<String>>) {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let mut told = tokio::task::JoinSet::new();
-    told.spawn(async move {
-        let mut requests = Vec::new();
-        for status in statuses {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            let mut request = Vec::new();
-            let whole = |request: &[u8]| {
-                let text = String::from_utf8_lossy(request).into_owned();
-                let (head, body) = text.split_once("\r\n\r\n")?;
-                let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?;
-                (body.len() >= length.parse().ok()?).then_some(text.clone())
-            };
-            while whole(&request).is_none() {
-                assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
-            }
-            requests.push(whole(&request).unwrap());
-            let answer = format!("HTTP/1.1 {status} So\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
-            stream.write_all(answer.as_bytes()).await.unwrap();
-        }
-        requests
-    });
-    (address, told)
-}
-
-#[tokio::test]
-async fn who_is_listed_is_told_of_a_job_and_nobody_else() {
-    let (address, mut told) = receiver([200, 410]).await;
-    let plant = Plant::with(JobsConfig { webhook_hosts: vec![address.to_string()], ..JobsConfig::default() });
-    let mut caller = plant.gate.caller().await;
-    let job = |webhook: String| {
-        json!({"model": "echo", "input": {"x": [[1.0, 2.0]]}, "webhook": webhook}).to_string()
-    };
-    let refused = caller.post("/v1/predictions", job("http://mes.lan/done".to_owned())).await;
-    assert_eq!(refused.status, 400);
-    assert!(refused.text().contains("jobs.webhook_hosts"), "{}", refused.text());
-
-    let taken = caller.post("/v1/predictions", job(format!("http://{address}/done?line=7"))).await;
-    let id = taken.json()["id"].as_str().unwrap().to_owned();
-    let told = tokio::time::timeout(crate::gate::PATIENCE, told.join_next())
-        .await
-        .expect("it is told twice")
-        .unwrap()
-        .unwrap();
-    assert!(
-        told.iter().all(|request| request.starts_with("POST /done?line=7 HTTP/1.1") && request.contains(&id))
-    );
-    assert!(told.iter().any(|request| request.contains(r#"{"type":"prediction.started""#)), "{told:?}");
-    assert!(told.iter().any(|request| request.contains(r#"{"type":"prediction.completed""#)), "{told:?}");
-    for header in ["webhook-id: msg_", "webhook-timestamp: 1", "webhook-signature: v1,"] {
-        assert!(told.iter().all(|request| request.contains(header)), "{header}");
-    }
-    let secret = caller.get("/v1/webhooks/default/secret").await.json();
-    assert!(secret["key"].as_str().unwrap().starts_with("whsec_"));
 }
 
 /// The id of a file with these requests.
@@ -423,11 +422,68 @@ async fn many_requests_in_one_file_are_a_batch() {
 }
 
 #[tokio::test]
+async fn files_are_listed_part_by_part_and_can_be_deleted() {
+    let plant = Plant::open();
+    let mut caller = plant.gate.caller().await;
+    let mut ids = Vec::new();
+    for content in ["a", "b", "c"] {
+        ids.push(file(&mut caller, content).await);
+        // Of one moment, the last part of the id decides.
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+    let listed = |list: &Value| -> Vec<String> {
+        let data = list["data"].as_array().unwrap_or_else(|| panic!("{list}"));
+        data.iter().map(|file| file["id"].as_str().unwrap().to_owned()).collect()
+    };
+    let first = caller.get("/v1/files?limit=2").await.json();
+    assert_eq!((listed(&first), &first["has_more"]), (vec![ids[2].clone(), ids[1].clone()], &json!(true)));
+    let rest = caller.get(&format!("/v1/files?limit=2&after={}", ids[1])).await.json();
+    assert_eq!((listed(&rest), &rest["has_more"]), (vec![ids[0].clone()], &json!(false)));
+    assert_eq!(caller.get("/v1/files?after=file-7").await.status, 400);
+
+    let path = format!("/v1/files/{}", ids[1]);
+    let delete = format!("DELETE {path} HTTP/1.1\r\nHost: line\r\n\r\n");
+    caller.write(&delete).await;
+    let deleted = caller.reply().await.json();
+    assert_eq!((&deleted["id"], &deleted["deleted"]), (&json!(ids[1]), &json!(true)));
+    assert_eq!(caller.get(&path).await.status, 410);
+    caller.write(&delete).await;
+    assert_eq!(caller.reply().await.status, 410);
+    assert_eq!(listed(&caller.get("/v1/files").await.json()), [ids[2].clone(), ids[0].clone()]);
+}
+
+#[tokio::test]
+async fn a_batch_whose_client_hangs_up_is_taken_whole() {
+    const REQUESTS: usize = 3000;
+    let plant = Plant::with_slow();
+    let mut caller = plant.gate.caller().await;
+    let line = |id: usize| {
+        json!({"custom_id": id.to_string(), "url": "/v2/models/slow/infer", "body": {}}).to_string()
+    };
+    let input = file(&mut caller, &(0..REQUESTS).map(line).collect::<Vec<_>>().join("\n")).await;
+    let batch = json!({"input_file_id": input, "endpoint": "/v2/models/slow/infer"}).to_string();
+    let mut hasty = plant.gate.caller().await;
+    hasty.send("/v1/batches", &[], batch).await;
+    eventually("its first jobs are taken", async || {
+        caller.get("/v1/predictions?limit=1").await.json()["results"] != json!([])
+    })
+    .await;
+    drop(hasty);
+    eventually("all of it is there", async || {
+        let batches = caller.get("/v1/batches").await.json();
+        batches["data"][0]["request_counts"]["total"] == REQUESTS
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_batch_without_room_leaves_no_job_behind() {
     let plant = Plant::with(JobsConfig { count_max: 1, ..JobsConfig::default() });
     plant.gate.line.further.lock().unwrap().push(testing::model("slow", ModelState::Ready));
     let mut caller = plant.gate.caller().await;
-    let line = |id: &str| json!({"custom_id": id, "url": "/v2/models/slow/infer", "body": {}}).to_string();
+    // It runs until it is let go, and so is there to be cancelled.
+    let body: Value = serde_json::from_str(&request(1.0)).unwrap();
+    let line = |id: &str| json!({"custom_id": id, "url": "/v2/models/slow/infer", "body": body}).to_string();
     let input = file(&mut caller, &[line("a"), line("b")].join("\n")).await;
     let batch = json!({"input_file_id": input, "endpoint": "/v2/models/slow/infer"}).to_string();
     let refused = caller.post("/v1/batches", batch).await;
@@ -437,6 +493,52 @@ async fn a_batch_without_room_leaves_no_job_behind() {
         (left["results"].as_array().unwrap().len(), &left["results"][0]["status"]),
         (1, &json!("canceled"))
     );
+}
+
+#[tokio::test]
+async fn one_stream_tells_the_changes_of_all_jobs_and_goes_on_after_a_break() {
+    let plant = Plant::with_slow();
+    let mut caller = plant.gate.caller().await;
+    let mut socket = Socket::open(&plant.gate).await;
+    let subscribed = socket.call("jobs.subscribe", &json!({})).await;
+    assert!(subscribed["result"]["subscription"].is_string(), "{subscribed}");
+    let change = async |socket: &mut Socket| {
+        let Words::Text(news) = socket.hear().await else { panic!("no news") };
+        assert_eq!(news["method"], "$/subscription", "{news}");
+        news["params"].clone()
+    };
+    // It begins once the gateway has said from where on it tells.
+    eventually("a change is heard", async || {
+        caller.post_with(ECHO, &[LATER], request(1.0)).await;
+        tokio::time::timeout(Duration::from_millis(200), change(&mut socket)).await.is_ok()
+    })
+    .await;
+    let path = location(&caller.post_with("/v2/models/slow/infer", &[LATER], request(1.0)).await);
+    let heard = async |socket: &mut Socket, status: &str| loop {
+        let news = change(socket).await;
+        if news["result"]["urls"]["get"] == path.as_str() && news["result"]["status"] == status {
+            return news["cursor"].as_str().unwrap().to_owned();
+        }
+    };
+    let cursor = heard(&mut socket, "processing").await;
+    drop(socket);
+    plant.gate.line.go.add_permits(1);
+    until(&mut caller, &path, "succeeded").await;
+
+    let mut socket = Socket::open(&plant.gate).await;
+    socket.call("jobs.subscribe", &json!({"cursor": cursor})).await;
+    heard(&mut socket, "succeeded").await;
+    let wrong = Socket::open(&plant.gate).await.call("jobs.subscribe", &json!({"cursor": "yesterday"})).await;
+    assert_eq!(wrong["error"]["data"]["name"], "INVALID_PARAMS", "{wrong}");
+
+    // The same as events.
+    let resumed =
+        format!("GET /v1/predictions/events HTTP/1.1\r\nHost: line\r\nLast-Event-ID: {cursor}\r\n\r\n");
+    let mut follower = plant.gate.caller().await;
+    follower.write(resumed).await;
+    assert_eq!(follower.head().await.status, 200);
+    let event = follower.text_until(&path).await;
+    assert!(event.contains("event: prediction\ndata: {"), "{event}");
 }
 
 #[tokio::test]

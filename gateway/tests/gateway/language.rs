@@ -12,7 +12,14 @@ use crate::line::{PRESS, WELD};
 
 /// A language model that counts: `1 2 3`, as many numbers as there may be tokens.
 pub(crate) fn talk() -> ModelInfo {
-    let text = Some(TextModel { context: 100, rows: 8, token_bytes: 1 << 10, chats: true });
+    let text = Some(TextModel {
+        context: 100,
+        rows: 8,
+        token_bytes: 1 << 10,
+        chats: true,
+        keeps_schemas: true,
+        calls_tools: true,
+    });
     let engine = EngineInfo { text, ..EngineInfo::default() };
     ModelInfo { engine: Some(Box::new(engine)), ..testing::model("talk", ModelState::Ready) }
 }
@@ -25,9 +32,13 @@ pub(crate) fn written(call: &TextCall) -> Result<TextStream, CallError> {
         return Err(CallError::AllBusy { model, nodes: 2, retry_after: Duration::from_millis(1_200) });
     }
     let count = call.params.max_tokens.unwrap_or(3);
+    // Another node goes on where the last one knows the conversation.
+    let node = call.known_at.map_or(PRESS, |(node, _)| node);
     let mut items: Vec<_> = (1..=count)
         .map(|number| {
-            Ok(GeneratedItem { text: format!("{number} "), token: Some(number), ..Default::default() })
+            let item =
+                GeneratedItem { text: format!("{number} "), token: Some(number), ..Default::default() };
+            Ok((node, item))
         })
         .collect();
     if prompt.contains("lost") {
@@ -36,9 +47,7 @@ pub(crate) fn written(call: &TextCall) -> Result<TextStream, CallError> {
     } else {
         let reason = FinishReason::Length;
         let end = GeneratedEnd { reason, prompt_tokens: 5, cached_tokens: 2, completion_tokens: count };
-        items.push(Ok(GeneratedItem { end: Some(end), ..Default::default() }));
+        items.push(Ok((node, GeneratedItem { end: Some(end), ..Default::default() })));
     }
-    // Another node goes on where the last one knows the conversation.
-    let node = call.known_at.map_or(PRESS, |(node, _)| node);
     Ok(TextStream::new(node, 2, stream::iter(items)))
 }

@@ -44,14 +44,11 @@ async fn a_gateway_that_does_not_know_everybody_yet_takes_no_model_for_missing()
     let gate = Gate::open();
     gate.line.is_complete.store(false, Ordering::SeqCst);
     let mut caller = gate.caller().await;
-    let replies = [
-        caller.post("/v2/models/paint/infer", REQUEST).await,
-        caller.get("/v2/models/paint").await,
-        caller.get("/v2/models/paint/ready").await,
-        caller.get("/v1/models/paint").await,
-    ];
-    for reply in replies {
-        assert_eq!((reply.status, reply.header("retry-after")), (503, Some("1")), "{}", reply.text());
+    let reply = caller.post("/v2/models/paint/infer", REQUEST).await;
+    assert_eq!((reply.status, reply.header("retry-after")), (503, Some("1")), "{}", reply.text());
+    // Who asks what there is gets what is known now.
+    for path in ["/v2/models/paint", "/v2/models/paint/ready", "/v1/models/paint"] {
+        assert_eq!(caller.get(path).await.status, 404, "{path}");
     }
     for (method, params) in
         [("infer", r#"{"model":"paint","inputs":[]}"#), ("models.get", r#"{"model":"paint"}"#)]

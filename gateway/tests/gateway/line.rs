@@ -11,12 +11,12 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_client::{CallError, InferCall, InferReply, TextCall, TextStream};
-use lineside_gateway::{Change, Cluster, LogControl};
+use lineside_gateway::{Change, Cluster, Invitation, LogControl, ModelUpload, Order, PushedModel};
 use lineside_wire::{
     BatchStatistics, BatchingInfo, ChangeParams, ChangeResult, ClusterId, ClusterStatus, Datatype,
     EngineInfo, Executed, Fault, FaultCode, InferResult, LoadReport, MemberRow, MembersResult, ModelInfo,
-    ModelState, ModelStatistics, ModelVersion, NodeChange, NodeId, Parameters, RunReport, Spent,
-    StatisticsParams, StatisticsResult, Tensor, TensorSpec, bytes_tensor, join_tensors, split_tensors,
+    ModelName, ModelState, ModelStatistics, ModelVersion, NodeChange, NodeId, Parameters, Role, RunReport,
+    Spent, StatisticsParams, StatisticsResult, Tensor, TensorSpec, bytes_tensor, join_tensors, split_tensors,
     testing,
 };
 use tokio::{
@@ -49,6 +49,8 @@ pub(crate) struct Line {
     pub(crate) further: Mutex<Vec<ModelInfo>>,
     /// The changes that were asked for, and until when.
     pub(crate) changes: Mutex<Vec<(Change, ChangeParams, Instant)>>,
+    /// The orders that operators gave, to whom, and who they were.
+    pub(crate) orders: Mutex<Vec<(Order, NodeId, String)>>,
     /// The log; without one it cannot be changed.
     pub(crate) log: Mutex<Option<Arc<Log>>>,
     /// What each member was last heard of, and the bell that rings when that changes.
@@ -87,6 +89,7 @@ impl Default for Line {
             has_tasks: AtomicBool::new(false),
             further: Mutex::default(),
             changes: Mutex::default(),
+            orders: Mutex::default(),
             log: Mutex::default(),
             seen_ms_ago: AtomicU64::new(5),
             changed: watch::Sender::new(()),
@@ -284,9 +287,40 @@ impl Line {
     }
 }
 
+/// A file on its way into the made-up cluster, which remembers of it how long it was.
+struct Upload {
+    name: ModelName,
+    version: Option<ModelVersion>,
+    bytes: usize,
+}
+
+impl ModelUpload for Upload {
+    fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<(), Fault>> {
+        self.bytes += bytes.len();
+        Box::pin(async { Ok(()) })
+    }
+
+    fn finish(self: Box<Self>) -> BoxFuture<'static, Result<PushedModel, Fault>> {
+        Box::pin(async move {
+            let version = self.version.unwrap_or(ModelVersion(1)).to_string();
+            let manifest = format!("{:064x}", self.bytes);
+            Ok(PushedModel { name: self.name.to_string(), version, manifest })
+        })
+    }
+}
+
 impl Cluster for Line {
     fn infer(&self, call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
         Box::pin(self.answer(call))
+    }
+
+    fn receive_model(
+        &self,
+        name: ModelName,
+        version: Option<ModelVersion>,
+        _by: String,
+    ) -> BoxFuture<'_, Result<Box<dyn ModelUpload>, Fault>> {
+        Box::pin(async move { Ok(Box::new(Upload { name, version, bytes: 0 }) as Box<dyn ModelUpload>) })
     }
 
     fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
@@ -371,6 +405,22 @@ impl Cluster for Line {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<StatisticsResult, Fault>> {
         Box::pin(self.sum_statistics(params, deadline))
+    }
+
+    fn order(
+        &self,
+        order: Order,
+        member: NodeId,
+        by: String,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), Fault>> {
+        self.orders.lock().unwrap().push((order, member, by));
+        Box::pin(async { Ok(()) })
+    }
+
+    fn invite(&self, role: Role, _name: Option<String>) -> BoxFuture<'_, Result<Invitation, Fault>> {
+        let line = format!("lineside up --join {role}");
+        Box::pin(async { Ok(Invitation { line, id: "1a".to_owned(), expires: 1_800_000_000 }) })
     }
 
     fn log(&self) -> Option<Arc<dyn LogControl>> {

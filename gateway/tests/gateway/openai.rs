@@ -1,5 +1,7 @@
 //! What OpenAI's clients find here.
 
+use std::collections::BTreeSet;
+
 use lineside_gateway::GatewayConfig;
 use lineside_wire::{Parameter, Task};
 use serde_json::{Value, json};
@@ -13,7 +15,8 @@ fn error(reply: &Reply, status: u16) -> (String, String) {
     assert!(reply.header("x-request-id").is_some());
     let body = reply.json();
     let error = body["error"].as_object().unwrap();
-    assert_eq!(error.keys().collect::<Vec<_>>(), ["code", "message", "param", "type"]);
+    let members: BTreeSet<&str> = error.keys().map(String::as_str).collect();
+    assert_eq!(members, BTreeSet::from(["code", "message", "param", "type"]));
     let text = |name: &str| error[name].as_str().unwrap().to_owned();
     (text("code"), text("message"))
 }

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_gateway::{GatewayConfig, ModelControl};
+use lineside_gateway::{GatewayConfig, KeysMode, ModelControl};
 use serde_json::Value;
 
 use crate::{
@@ -34,12 +34,12 @@ async fn programs_find_a_description_of_every_path() {
 }
 
 #[tokio::test]
-async fn people_find_a_page_that_runs_nothing_but_its_own() {
+async fn the_reference_runs_nothing_but_its_own() {
     let gate = Gate::open();
     let mut caller = gate.caller().await;
     let mut words = Vec::new();
-    for path in ["/", "/docs"] {
-        let reply = caller.get(path).await;
+    for _ in 0..2 {
+        let reply = caller.get("/docs").await;
         assert_eq!((reply.status, reply.header("content-type")), (200, Some("text/html; charset=utf-8")));
         let policy = reply.header("content-security-policy").unwrap();
         assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
@@ -49,6 +49,21 @@ async fn people_find_a_page_that_runs_nothing_but_its_own() {
         words.push(nonce);
     }
     assert_ne!(words[0], words[1], "the word is new for each answer");
+}
+
+#[tokio::test]
+async fn people_find_a_page_that_takes_nothing_from_elsewhere() {
+    let gate = Gate::with(GatewayConfig { keys: KeysMode::Required, ..config() });
+    let mut caller = gate.caller().await;
+    let reply = caller.get("/").await;
+    assert_eq!((reply.status, reply.header("content-type")), (200, Some("text/html; charset=utf-8")));
+    for path in ["/", "/page/main.js", "/page/page.css"] {
+        let reply = caller.get(path).await;
+        let policy = reply.header("content-security-policy").unwrap();
+        assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
+        assert_eq!((reply.status, reply.header("x-content-type-options")), (200, Some("nosniff")), "{path}");
+    }
+    assert_eq!(caller.get("/page/none.js").await.status, 404);
 }
 
 #[tokio::test]
@@ -96,6 +111,8 @@ impl Operation<'_> {
                 });
             }
         }
+        // By their names: a region of memory is registered before somebody asks for its status.
+        all.sort_by(|one, other| (one.path, &one.verb).cmp(&(other.path, &other.verb)));
         all
     }
 
@@ -135,7 +152,12 @@ impl Operation<'_> {
         let path = self.path.replace("/v1/predictions/{id}", &self.job);
         let path = path.replace("/v1/files/{id}", &format!("/v1/files/{}", self.file));
         let path = path.replace("/v1/batches/{id}", &format!("/v1/batches/{}", self.batch));
-        let path = path.replace("{model}", model).replace("{version}", "1").replace("{repository}", "main");
+        let path = path
+            .replace("{region}", "parts")
+            .replace("{file}", "main.js")
+            .replace("{model}", model)
+            .replace("{version}", "1")
+            .replace("{repository}", "main");
         let verb = &self.verb;
         let length = body.len();
         let head = format!("{verb} {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n{headers}\r\n");
@@ -172,8 +194,11 @@ async fn every_route_answers_as_the_document_says() {
         model_control: ModelControl::Open,
         body_bytes_max: 1 << 20,
         body_idle_max: Duration::from_millis(50),
+        shared_memory: true,
         ..config()
     });
+    // What the document's example names.
+    std::fs::write("/dev/shm/lineside-example", [0; 8]).unwrap();
     *gate.line.log.lock().unwrap() = Some(Arc::new(Log(Mutex::new("info".to_owned()))));
     gate.line.further.lock().unwrap().push(crate::language::talk());
     let document = gate.caller().await.get("/openapi.json").await.json();
@@ -186,8 +211,12 @@ async fn every_route_answers_as_the_document_says() {
     let batch = format!(r#"{{"input_file_id":"{file}","endpoint":"/v2/models/add/infer"}}"#);
     let batch = gate.caller().await.post("/v1/batches", batch).await.json();
     let batch = batch["id"].as_str().unwrap();
+    // It has no end.
+    operations.retain(|operation| operation.path != "/v1/predictions/events");
     for operation in &mut operations {
-        (operation.file, operation.batch) = (file.clone(), batch.to_owned());
+        let is_deleted = operation.verb == "DELETE";
+        let file = if is_deleted { jobs::file(&mut gate.caller().await, line).await } else { file.clone() };
+        (operation.file, operation.batch) = (file, batch.to_owned());
         let body = r#"{"model":"add","input":{}}"#;
         operation.job = jobs::location(&gate.caller().await.post("/v1/predictions", body).await);
         if operation.path.ends_with("/events") {
@@ -226,5 +255,6 @@ async fn every_route_answers_as_the_document_says() {
             wrong.extend(operation.mismatch(&reply, about));
         }
     }
+    std::fs::remove_file("/dev/shm/lineside-example").unwrap();
     assert!(wrong.is_empty(), "{} times:\n{}", wrong.len(), wrong.join("\n"));
 }

@@ -27,7 +27,7 @@ const FOR_EVERY_KEY: [(&str, &str); 4] =
 fn is_for_everybody(path: &str) -> bool {
     let path = path.trim_start_matches('/');
     let short = path.strip_suffix('z').unwrap_or(path);
-    path.starts_with("v2/health/") || FOR_EVERYBODY.contains(&short)
+    path.starts_with("v2/health/") || path.starts_with("page/") || FOR_EVERYBODY.contains(&short)
 }
 
 /// Every path of the document, with its verb. That these are all routes, a test beside the document says.
@@ -35,8 +35,8 @@ async fn operations(gate: &Gate) -> Vec<(String, String)> {
     let document = gate.caller().await.get("/openapi.json").await.json();
     let mut all = Vec::new();
     for (template, verbs) in document["paths"].as_object().unwrap() {
-        let path =
-            template.replace("{model}", "add").replace("{version}", "1").replace("{repository}", "main");
+        let path = template.replace("{model}", "add").replace("{version}", "1");
+        let path = path.replace("{repository}", "main").replace("{file}", "main.js");
         for verb in verbs.as_object().unwrap().keys().filter(|key| ["get", "post"].contains(&key.as_str())) {
             all.push((verb.clone(), path.clone()));
         }
@@ -131,13 +131,13 @@ async fn no_method_is_open_to_a_key_that_does_not_allow_it_however_it_comes() {
     let header = [("X-Api-Key", key.as_str())];
     let together = caller.post_with("/rpc", &header, json!(batch).to_string()).await.json();
     for (at, (method, params)) in calls.iter().enumerate() {
-        let for_everybody = ["health", "rpc.discover"].contains(method);
+        let for_everybody = ["health", "rpc.discover", "gateway.watch"].contains(method);
         let alone = call((at, &(*method, params.clone())));
         let alone = caller.post_with("/rpc", &header, alone.to_string()).await.json();
         let in_batch = together.as_array().unwrap().iter().find(|answer| answer["id"] == at).unwrap();
         let over_socket = socket.call(method, params).await;
         // Only a connection that stays can be told of changes.
-        let is_elsewhere = *method == "cluster.watch";
+        let is_elsewhere = ["cluster.watch", "jobs.subscribe"].contains(method);
         assert_eq!(is_denied(&alone), !for_everybody && !is_elsewhere, "{method}: {alone}");
         assert_eq!(is_denied(in_batch), !for_everybody && !is_elsewhere, "{method}: {in_batch}");
         assert_eq!(is_denied(&over_socket), !for_everybody, "{method}: {over_socket}");

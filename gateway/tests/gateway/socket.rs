@@ -55,6 +55,14 @@ impl Socket {
         Self::open_with(gate, &format!("X-Api-Key: {key}\r\n"), 1 << 20).await.0
     }
 
+    /// One that shows this key as a page does, which can set no headers.
+    pub(crate) async fn open_as_page(gate: &Gate, key: &str) -> Self {
+        let offered = format!("Sec-WebSocket-Protocol: jsonrpc-2.0, lineside-key.{key}\r\n");
+        let (socket, answer) = Self::open_with(gate, &offered, 1 << 20).await;
+        assert!(answer.to_ascii_lowercase().contains("sec-websocket-protocol: jsonrpc-2.0\r\n"), "{answer}");
+        socket
+    }
+
     /// One that takes in little of what it does not read, and sends these headers; with the head of the answer.
     async fn open_with(gate: &Gate, headers: &str, takes: u32) -> (Self, String) {
         let socket = TcpSocket::new_v4().unwrap();
@@ -111,9 +119,14 @@ impl Socket {
         self.asked += 1;
         let id = self.asked;
         self.say_json(&call(method, params, &json!(id))).await;
-        let answer = self.hear_json().await;
-        assert_eq!(answer["id"], id, "{answer}");
-        answer
+        loop {
+            let answer = self.hear_json().await;
+            // News of an earlier call may come in between.
+            if answer["method"] != "$/subscription" {
+                assert_eq!(answer["id"], id, "{answer}");
+                return answer;
+            }
+        }
     }
 
     /// Waits for the end, and gives how it was announced.

@@ -65,6 +65,16 @@ async fn a_model_runs_and_the_answer_says_which_and_where() {
     assert_eq!(call.params.outputs, ["sum"]);
     assert_eq!(call.params.classification["sum"], 2);
     assert_eq!(call.params.parameters["shift"], Parameter::Text("night".to_owned()));
+
+    let list = r#"{"jsonrpc":"2.0","id":1,"method":"requests.list"}"#;
+    let list = gate.caller().await.post("/rpc", list).await.json();
+    let told = &list["result"]["requests"][0];
+    assert_eq!(
+        (told["id"].as_str(), told["route"].as_str()),
+        (Some("shift-7/part-7"), Some("grpc")),
+        "{list}"
+    );
+    assert_eq!((told["model"].as_str(), told["attempts"].as_u64()), (Some("add"), Some(2)));
 }
 
 /// The same two elements of every datatype, raw and typed.
@@ -165,9 +175,10 @@ async fn a_model_that_is_not_known_yet_is_unavailable_and_not_missing() {
     let status = client.inference().model_infer(raw("paint", &[])).await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable, "{status:?}");
     assert_eq!(status.metadata().get("retry-after").unwrap(), "1");
+    // Who asks what there is gets what is known now.
     let asked = ModelMetadataRequest { name: "paint".to_owned(), version: String::new() };
     let status = client.inference().model_metadata(asked).await.unwrap_err();
-    assert_eq!(status.code(), Code::Unavailable, "{status:?}");
+    assert_eq!(status.code(), Code::NotFound, "{status:?}");
 }
 
 #[tokio::test]

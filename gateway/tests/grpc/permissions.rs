@@ -21,15 +21,8 @@ const FOR_EVERYBODY: [&str; 2] = ["ServerLive", "ServerReady"];
 const FOR_EVERY_KEY: [&str; 1] = ["ServerMetadata"];
 
 /// What is not served: there is nothing to be allowed.
-const NOT_SERVED: [&str; 7] = [
-    "SystemSharedMemoryStatus",
-    "SystemSharedMemoryRegister",
-    "SystemSharedMemoryUnregister",
-    "CudaSharedMemoryStatus",
-    "CudaSharedMemoryRegister",
-    "CudaSharedMemoryUnregister",
-    "TraceSetting",
-];
+const NOT_SERVED: [&str; 4] =
+    ["CudaSharedMemoryStatus", "CudaSharedMemoryRegister", "CudaSharedMemoryUnregister", "TraceSetting"];
 
 /// The methods that the protocol's text names.
 fn methods() -> Vec<&'static str> {

@@ -41,6 +41,30 @@ impl Body {
     }
 }
 
+/// A file that no row names yet. It is deleted when this is dropped: its caller has gone away, or the row was refused.
+#[derive(Debug)]
+pub(super) struct Written(Option<PathBuf>);
+
+impl Written {
+    /// Of a body that is in its row.
+    pub(super) const fn nothing() -> Self {
+        Self(None)
+    }
+
+    /// The row that names it is stored.
+    pub(super) fn keep(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Written {
+    fn drop(&mut self) {
+        if let Some(path) = &self.0 {
+            remove(path);
+        }
+    }
+}
+
 /// The directory of the files. One is written or read at a time, beside the runtime.
 #[derive(Debug)]
 pub(super) struct Payloads {
@@ -56,11 +80,14 @@ impl Payloads {
         Ok(Self { directory: directory.to_owned(), files: FileWorker::default() })
     }
 
-    pub(super) async fn write(&self, name: String, body: Bytes) -> Result<Body, StoreError> {
+    pub(super) async fn write(&self, name: String, body: Bytes) -> Result<(Body, Written), StoreError> {
         let path = self.directory.join(&name);
         let bytes = body.len() as u64;
-        self.run(move || write(&path, &body)).await?;
-        Ok(Body::File { name, bytes })
+        let written = self.run(move || {
+            write(&path, &body)?;
+            Ok(Written(Some(path)))
+        });
+        Ok((Body::File { name, bytes }, written.await?))
     }
 
     pub(super) async fn read(&self, name: &str) -> Result<Bytes, StoreError> {

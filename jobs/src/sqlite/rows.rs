@@ -1,16 +1,18 @@
 //! What the columns mean, in both directions.
 
-use bytes::Bytes;
 use lineside_wire::NodeId;
 use rusqlite::Row;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::payload::Body;
-use crate::{Answer, Attempt, Job, JobId, Owner, Request, Status, UnixMs};
+use crate::{Attempt, Job, JobId, Owner, Status, UnixMs};
 
 /// The columns that [`job`] reads, in its order.
 pub(super) const JOB: &str = "number, owner, model, version, status, rank, created_at, scheduled_at, cancel_at, started_at, \
-                              ended_at, expires_at, attempt, attempts_before, attempts, custom_id";
+                              ended_at, expires_at, attempt, attempts_before, attempts, custom_id, change, known_as, copies";
+
+/// The state of a job that does not run before it is known whether another member has it.
+pub(super) const HELD: &str = "held";
 
 /// A number as SQLite keeps it. Times and sizes beyond it are as good as endless.
 pub(super) fn sql(number: u64) -> i64 {
@@ -23,30 +25,41 @@ pub(super) fn rank(priority: u8) -> i64 {
 }
 
 pub(super) fn job(member: NodeId, row: &Row<'_>) -> rusqlite::Result<Job> {
-    let time = |column: &str| row.get::<_, Option<i64>>(column).map(|time| time.map(i64::cast_unsigned));
-    let status: String = row.get("status")?;
-    let attempts: String = row.get("attempts")?;
-    let owner = row.get_ref("owner")?.as_blob()?;
+    let time = |column: usize| row.get::<_, Option<i64>>(column).map(|time| time.map(i64::cast_unsigned));
+    let status: String = row.get(4)?;
+    let attempts: String = row.get(14)?;
+    let owner = row.get_ref(1)?.as_blob()?;
+    let known_as: Option<String> = row.get(17)?;
     Ok(Job {
-        id: JobId { member, number: row.get::<_, i64>("number")?.cast_unsigned() },
+        id: JobId { member, number: row.get::<_, i64>(0)?.cast_unsigned() },
+        known_as: known_as.and_then(|id| id.parse().ok()),
         owner: Owner::from_bytes(owner).ok_or(rusqlite::Error::InvalidColumnName("owner".to_owned()))?,
-        model: row.get("model")?,
-        version: row.get("version")?,
-        // A word of a later version: such a job is left alone.
-        status: Status::ALL.into_iter().find(|known| known.as_str() == status).unwrap_or(Status::Failed),
-        priority: u8::try_from(row.get::<_, i64>("rank")?).unwrap_or(0),
-        created_at: time("created_at")?.unwrap_or_default(),
-        scheduled_at: time("scheduled_at")?,
-        cancel_at: time("cancel_at")?,
-        started_at: time("started_at")?,
-        ended_at: time("ended_at")?,
-        expires_at: time("expires_at")?,
-        attempt: row.get("attempt")?,
-        tries: row.get::<_, u32>("attempt")?.saturating_sub(row.get("attempts_before")?),
+        model: row.get(2)?,
+        version: row.get(3)?,
+        status: self::status(&status),
+        priority: u8::try_from(row.get::<_, i64>(5)?).unwrap_or(0),
+        created_at: time(6)?.unwrap_or_default(),
+        scheduled_at: time(7)?,
+        cancel_at: time(8)?,
+        started_at: time(9)?,
+        ended_at: time(10)?,
+        expires_at: time(11)?,
+        attempt: row.get(12)?,
+        tries: row.get::<_, u32>(12)?.saturating_sub(row.get(13)?),
         attempts: serde_json::from_str(&attempts).unwrap_or_default(),
-        custom_id: row.get("custom_id")?,
+        custom_id: row.get(15)?,
+        copies: row.get(18)?,
         ahead: None,
+        change: time(16)?.unwrap_or_default(),
     })
+}
+
+fn status(word: &str) -> Status {
+    if word == HELD {
+        return Status::Delayed;
+    }
+    // A word of a later version: such a job is left alone.
+    Status::ALL.into_iter().find(|known| known.as_str() == word).unwrap_or(Status::Failed)
 }
 
 /// One more failed try, in the column's form.
@@ -54,42 +67,6 @@ pub(super) fn with_attempt(job: &Job, reason: &str, now: UnixMs) -> String {
     let mut attempts = job.attempts.clone();
     attempts.push(Attempt { number: job.attempt, ended_at: now, reason: reason.to_owned() });
     serde_json::to_string(&attempts).expect("texts and numbers")
-}
-
-/// A request without its body.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct RequestHead {
-    method: String,
-    target: String,
-    headers: Vec<(String, String)>,
-}
-
-impl RequestHead {
-    pub(super) fn of(request: &Request) -> Self {
-        let Request { method, target, headers, body: _ } = request.clone();
-        Self { method, target, headers }
-    }
-
-    pub(super) fn with(self, body: Bytes) -> Request {
-        Request { method: self.method, target: self.target, headers: self.headers, body }
-    }
-}
-
-/// An answer without its body.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct AnswerHead {
-    status: u16,
-    headers: Vec<(String, String)>,
-}
-
-impl AnswerHead {
-    pub(super) fn of(answer: &Answer) -> Self {
-        Self { status: answer.status, headers: answer.headers.clone() }
-    }
-
-    pub(super) fn with(self, body: Bytes) -> Answer {
-        Answer { status: self.status, headers: self.headers, body }
-    }
 }
 
 /// Reads `head`, `body`, `file` and `bytes`.

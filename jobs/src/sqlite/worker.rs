@@ -1,4 +1,4 @@
-//! The thread that has the database, and does what others ask of it.
+//! The threads that have the database, one to write and one to read, and do what others ask of them.
 
 use std::thread::{self, JoinHandle};
 
@@ -39,9 +39,19 @@ pub(super) struct Worker {
 }
 
 impl Worker {
+    /// One that writes.
     pub(super) fn start(table: Table) -> Result<Self, StoreError> {
+        Self::run("lineside-jobs", table, run)
+    }
+
+    /// One that only reads, and waits for no flush.
+    pub(super) fn start_to_read(table: Table) -> Result<Self, StoreError> {
+        Self::run("lineside-jobs-read", table, read)
+    }
+
+    fn run(name: &str, table: Table, run: fn(Table, mpsc::Receiver<Order>)) -> Result<Self, StoreError> {
         let (orders, inbox) = mpsc::channel(ORDERS_MAX);
-        let thread = thread::Builder::new().name("lineside-jobs".to_owned()).spawn(move || run(table, inbox));
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || run(table, inbox));
         let thread = thread.map_err(|error| StoreError::Broken(format!("no thread: {error}")))?;
         Ok(Self { orders: Some(orders), thread: Some(thread) })
     }
@@ -72,6 +82,13 @@ impl Drop for Worker {
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
+    }
+}
+
+/// Each order by itself sees what is on the disk by then.
+fn read(mut table: Table, mut inbox: mpsc::Receiver<Order>) {
+    while let Some(order) = inbox.blocking_recv() {
+        (order.work)(Ok(&mut table))(None);
     }
 }
 

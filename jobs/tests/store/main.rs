@@ -4,8 +4,10 @@
 
 mod shelf;
 
-use lineside_jobs::{Ended, NewJob, Owner, Page, Position, Status, StoreError, UnixMs, Webhook};
-use shelf::{Shelf, answer, job};
+use std::time::Duration;
+
+use lineside_jobs::{Ended, Kind, NewJob, Owner, Page, Position, Status, StoreError, UnixMs, Webhook};
+use shelf::{Shelf, answer, document, job};
 
 const SECOND: UnixMs = 1000;
 const LEASE: UnixMs = 30 * SECOND;
@@ -184,19 +186,51 @@ async fn a_list_has_the_latest_first_and_goes_on_where_it_stopped() {
 #[tokio::test]
 async fn who_wants_to_be_told_is_told_until_it_has_answered() {
     let shelf = Shelf::new();
-    let webhook = Webhook { url: "http://mes.lan/done".to_owned(), at_start: false, at_end: true };
+    let webhook =
+        Webhook { url: "http://mes.lan/done".to_owned(), broker: None, at_start: false, at_end: true };
     shelf.submit(NewJob { webhook: Some(webhook), ..job("press") }).await;
     let claim = shelf.claim("press", 0).await.unwrap();
-    assert_eq!(shelf.store.notices(0, SECOND).await.unwrap(), (Vec::new(), None));
+    assert_eq!(shelf.notices(0).await, (Vec::new(), None));
     shelf.end(&claim, Ended::Succeeded(answer(b"")), 1).await.unwrap();
 
-    let (first, next) = shelf.store.notices(1, SECOND).await.unwrap();
+    let (first, next) = shelf.notices(1).await;
     assert_eq!((first.len(), first[0].is_end, first[0].attempt), (1, true, 1));
-    assert_eq!((first[0].url.as_str(), next), ("http://mes.lan/done", Some(SECOND)));
-    let (again, _) = shelf.store.notices(SECOND, 2 * SECOND).await.unwrap();
+    assert_eq!((first[0].url.as_str(), next), ("http://mes.lan/done", Some(1 + SECOND)));
+    let (again, _) = shelf.notices(1 + SECOND).await;
     assert_eq!((again[0].id, again[0].attempt), (first[0].id, 2));
     shelf.store.settle(again[0].id, None).await.unwrap();
-    assert_eq!(shelf.store.notices(9 * SECOND, 10 * SECOND).await.unwrap(), (Vec::new(), None));
+    assert_eq!(shelf.notices(9 * SECOND).await, (Vec::new(), None));
+}
+
+#[tokio::test]
+async fn a_receiver_that_has_enough_to_do_keeps_nobody_else_waiting() {
+    let shelf = Shelf::new();
+    for url in ["http://slow.lan/done", "http://mes.lan/done"] {
+        let webhook = Webhook { url: url.to_owned(), broker: None, at_start: true, at_end: false };
+        shelf.submit(NewJob { webhook: Some(webhook), ..job("press") }).await;
+        shelf.claim("press", 0).await.unwrap();
+    }
+    let others =
+        shelf.store.notices(None, 0, SECOND, vec!["http://slow.lan".to_owned()], Vec::new()).await.unwrap().0;
+    assert_eq!(others.iter().map(|notice| notice.url.as_str()).collect::<Vec<_>>(), ["http://mes.lan/done"]);
+    assert_eq!(shelf.notices(0).await.0[0].url, "http://slow.lan/done");
+}
+
+#[tokio::test]
+async fn what_a_broker_carries_waits_for_that_broker_alone() {
+    let shelf = Shelf::new();
+    for broker in [None, Some("line-4"), Some("mes")] {
+        let (url, broker) = ("somewhere".to_owned(), broker.map(ToOwned::to_owned));
+        let webhook = Webhook { url, broker, at_start: true, at_end: false };
+        shelf.submit(NewJob { webhook: Some(webhook), ..job("press") }).await;
+        shelf.claim("press", 0).await.unwrap();
+    }
+    assert_eq!(shelf.notices(0).await.0.len(), 1);
+    for broker in ["line-4", "mes"] {
+        let told =
+            shelf.store.notices(Some(broker.to_owned()), 0, SECOND, Vec::new(), Vec::new()).await.unwrap();
+        assert_eq!((told.0.len(), told.1), (1, Some(SECOND)), "{broker}");
+    }
 }
 
 #[tokio::test]
@@ -264,6 +298,106 @@ async fn a_long_body_is_the_same_afterwards_and_leaves_nothing_behind() {
 }
 
 #[tokio::test]
+async fn who_goes_away_while_its_request_is_stored_leaves_no_file_behind() {
+    let shelf = Shelf::new();
+    let picture = || NewJob { request: shelf::request(vec![1; 3 << 20]), ..job("press") };
+    // Its file is being written when nobody waits for it any more.
+    drop(tokio::time::timeout(Duration::ZERO, shelf.store.submit(picture(), 0)).await);
+    // The next one is written behind it.
+    shelf.submit(picture()).await;
+    let only_one = async {
+        while shelf.files() != 1 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), only_one).await.expect("the first file is deleted");
+}
+
+#[tokio::test]
+async fn files_are_listed_the_latest_first_and_deleted_when_their_owner_says_so() {
+    let shelf = Shelf::new();
+    let mut files = Vec::new();
+    for (at, owner) in [(1, Owner::Anybody), (2, Owner::Anybody), (3, Owner::Key([8; 8]))] {
+        let file = shelf.store.keep(document(Kind::File, owner, vec![1; 100_000]), at).await.unwrap();
+        files.push(file);
+    }
+    let page = |owner, behind| Page { owner, behind, count: 10, ..Page::default() };
+    let listed = async |page| shelf.store.documents(Kind::File, page).await.unwrap();
+    assert_eq!(listed(page(Some(Owner::Anybody), None)).await, [files[1].clone(), files[0].clone()]);
+    let behind = Some(Position::new(2, files[1].id));
+    assert_eq!(listed(page(None, behind)).await, [files[0].clone()]);
+
+    shelf.store.remove_document(files[1].id).await.unwrap();
+    assert_eq!(shelf.store.document(files[1].id).await.unwrap(), None);
+    assert_eq!((listed(page(None, None)).await.len(), shelf.files()), (2, 2));
+    shelf.store.remove_document(files[1].id).await.unwrap();
+}
+
+/// Jobs that are the parts of batch 7.
+fn part(name: &str) -> NewJob {
+    NewJob { part_of: Some((7, name.to_owned())), ..job("press") }
+}
+
+#[tokio::test]
+async fn the_answers_of_a_batch_are_kept_until_all_of_it_is_done() {
+    const DAY: UnixMs = 24 * 3600 * SECOND;
+    let shelf = Shelf::new();
+    shelf.submit(part("a")).await;
+    shelf.submit(part("b")).await;
+    let batch = document(Kind::Batch, Owner::Anybody, Vec::new());
+    let batch = shelf.store.keep(lineside_jobs::NewDocument { number: Some(7), ..batch }, 0).await.unwrap();
+    let early = shelf.claim("press", 0).await.unwrap();
+    shelf.end(&early, Ended::Succeeded(answer(b"a")), 0).await.unwrap();
+    let late = shelf.claim("press", 0).await.unwrap();
+    shelf.store.renew(late.ticket, 9 * DAY).await.unwrap();
+    // Alone, the first answer would be over after a day.
+    shelf.store.tidy(DAY).await.unwrap();
+    shelf.store.tidy(2 * DAY).await.unwrap();
+    assert_eq!(shelf.store.answer(early.job.id).await.unwrap(), Some(answer(b"a")));
+
+    shelf.end(&late, Ended::Succeeded(answer(b"b")), 2 * DAY + 1).await.unwrap();
+    shelf.store.tidy(3 * DAY).await.unwrap();
+    assert_eq!(shelf.store.counts(7).await.unwrap(), [(Status::Succeeded, 2)]);
+    shelf.store.tidy(3 * DAY + 1).await.unwrap();
+    assert_eq!(shelf.store.counts(7).await.unwrap(), []);
+    assert_eq!(shelf.store.document(batch.id).await.unwrap(), None, "it goes with its last job");
+}
+
+#[tokio::test]
+async fn a_batch_that_was_not_taken_whole_does_not_run_after_a_restart() {
+    let mut shelf = Shelf::new();
+    let half = shelf.submit(part("a")).await;
+    let single = shelf.submit(job("press")).await;
+    shelf.reopen(SECOND);
+    assert_eq!(shelf.get(half.id).await.status, Status::Canceled);
+    assert_eq!(shelf.claim("press", SECOND).await.unwrap().job.id, single.id);
+}
+
+#[tokio::test]
+async fn who_was_away_is_told_what_changed_meanwhile() {
+    let mut shelf = Shelf::new();
+    let theirs = NewJob { owner: Owner::Key([8; 8]), ..job("weld") };
+    let seen = shelf.submit(job("press")).await.change;
+    let (none, now) = shelf.store.changed(None, None).await.unwrap();
+    assert_eq!((none, now), (Vec::new(), seen));
+
+    let first = shelf.submit(job("press")).await;
+    let second = shelf.submit(theirs).await;
+    let running = shelf.claim("press", 1).await.unwrap().job;
+    let (changed, now) = shelf.store.changed(Some(Owner::Anybody), Some(seen)).await.unwrap();
+    let changed: Vec<_> = changed.iter().map(|job| (job.id, job.status)).collect();
+    assert_eq!(changed, [(first.id, Status::Waiting), (running.id, Status::Running)]);
+    assert!(second.change < now);
+    assert_eq!(shelf.store.changed(None, Some(now)).await.unwrap(), (Vec::new(), now));
+
+    // Also where a new file had to be begun.
+    shelf.close();
+    std::fs::remove_file(shelf.directory.path().join("jobs.db")).unwrap();
+    shelf.reopen(SECOND);
+    assert!(now < shelf.submit(job("press")).await.change);
+}
+
+#[tokio::test]
 async fn whoever_watches_sees_every_change() {
     let shelf = Shelf::new();
     let mut changes = shelf.store.changes();
@@ -299,6 +433,25 @@ async fn a_store_that_is_full_says_so_and_has_room_again() {
 }
 
 #[tokio::test]
+async fn the_disk_has_its_room_back_when_jobs_are_deleted() {
+    let mut shelf = Shelf::new();
+    let file = shelf.directory.path().join("jobs.db");
+    for _ in 0..500 {
+        shelf.submit(NewJob { request: shelf::request(vec![1; 60_000]), ..job("press") }).await;
+    }
+    let mut over = 0;
+    while let Some(claim) = shelf.claim("press", 0).await {
+        over = shelf.end(&claim, Ended::Succeeded(answer(b"")), 1).await.unwrap().expires_at.unwrap();
+    }
+    shelf.reopen(2);
+    assert!(30_000_000 < std::fs::metadata(&file).unwrap().len());
+    while shelf.store.tidy(over).await.unwrap().is_some() {}
+    shelf.reopen(over);
+    let left = std::fs::metadata(&file).unwrap().len();
+    assert!(left < 20_000_000, "{left} bytes");
+}
+
+#[tokio::test]
 async fn after_a_restart_jobs_go_on_and_those_of_a_month_ago_do_not_run_twice() {
     const DAY: UnixMs = 24 * 3600 * SECOND;
     let mut shelf = Shelf::new();
@@ -314,4 +467,23 @@ async fn after_a_restart_jobs_go_on_and_those_of_a_month_ago_do_not_run_twice() 
     assert_eq!(left.status, Status::Failed);
     assert!(left.attempts[1].reason.contains("whether it was done is not known"), "{:?}", left.attempts);
     assert_eq!(shelf.claim("press", 30 * DAY).await.unwrap().job.id, waiting.id);
+}
+
+#[tokio::test]
+async fn jobs_of_earlier_formats_run_on() {
+    let without_copies = "DROP INDEX jobs_by_copy; DROP INDEX jobs_by_name; ALTER TABLE jobs DROP COLUMN copy; \
+                          ALTER TABLE jobs DROP COLUMN copies; ALTER TABLE jobs DROP COLUMN known_as";
+    let without_brokers = "DROP INDEX notices_by_time; ALTER TABLE jobs DROP COLUMN broker; \
+                           ALTER TABLE notices DROP COLUMN broker; CREATE INDEX notices_by_time ON notices (due_at)";
+    for (format, lacked) in
+        [(3, without_copies.to_owned()), (2, format!("{without_copies}; {without_brokers}"))]
+    {
+        let mut shelf = Shelf::new();
+        let before = shelf.submit(job("press")).await;
+        shelf.reopen_after(format, &lacked);
+        let claim = shelf.claim("press", 1).await.unwrap();
+        assert_eq!((claim.job.id, &claim.request), (before.id, &job("press").request));
+        let done = shelf.end(&claim, Ended::Succeeded(answer(b"3")), 2).await.unwrap();
+        assert_eq!(done.status, Status::Succeeded);
+    }
 }

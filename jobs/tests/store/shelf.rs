@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use lineside_jobs::{
-    Answer, Claim, Ended, Job, JobId, JobStore, Limits, NewJob, Page, Request, SqliteStore, StoreError,
-    UnixMs,
+    Answer, Claim, Ended, Job, JobId, JobStore, Kind, Limits, NewDocument, NewJob, Notice, Owner, Page,
+    Request, SqliteStore, StoreError, UnixMs,
 };
 use lineside_wire::NodeId;
 
@@ -38,6 +38,15 @@ impl Shelf {
         self.store = open(&self.directory, self.limits, now);
     }
 
+    /// The same, after an earlier release has written the file: this is what it lacked.
+    pub(crate) fn reopen_after(&mut self, format: u32, lacked: &str) {
+        self.close();
+        let file = rusqlite::Connection::open(self.directory.path().join("jobs.db")).unwrap();
+        file.execute_batch(&format!("{lacked}; PRAGMA user_version = {format}")).unwrap();
+        drop(file);
+        self.store = open(&self.directory, self.limits, 0);
+    }
+
     pub(crate) async fn submit(&self, job: NewJob) -> Job {
         self.store.submit(job, 0).await.unwrap()
     }
@@ -52,6 +61,11 @@ impl Shelf {
 
     pub(crate) async fn end(&self, claim: &Claim, ended: Ended, now: UnixMs) -> Result<Job, StoreError> {
         self.store.end(claim.ticket, ended, now).await
+    }
+
+    /// What is to be told now, to be given again after a second.
+    pub(crate) async fn notices(&self, now: UnixMs) -> (Vec<Notice>, Option<UnixMs>) {
+        self.store.notices(None, now, now + 1000, Vec::new(), Vec::new()).await.unwrap()
     }
 
     pub(crate) async fn list(&self, page: Page) -> Vec<JobId> {
@@ -75,6 +89,15 @@ pub(crate) fn job(model: &str) -> NewJob {
         body: Bytes::from_static(b"{}"),
     };
     NewJob { model: model.to_owned(), request, ..NewJob::default() }
+}
+
+/// The same with a longer body.
+pub(crate) fn request(body: Vec<u8>) -> Request {
+    Request { body: body.into(), ..job("press").request }
+}
+
+pub(crate) fn document(kind: Kind, owner: Owner, body: Vec<u8>) -> NewDocument {
+    NewDocument { kind, owner, head: String::new(), body: body.into(), expires_at: u64::MAX, number: None }
 }
 
 pub(crate) fn answer(body: &[u8]) -> Answer {

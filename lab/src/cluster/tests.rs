@@ -7,8 +7,10 @@ use super::*;
 
 const NODES: [&str; 3] = ["press", "weld", "paint"];
 
+const MODELS: [&str; 3] = ["add", "surface-defects", "vibration-anomaly"];
+
 fn row(name: &str, state: &str) -> MemberRow {
-    let models = ["add", "surface-defects", "vibration-anomaly"].map(|name| model(name, ModelState::Ready));
+    let models = MODELS.map(|name| model(name, ModelState::Ready));
     MemberRow { state: state.into(), ..testing::row(name, models.into()) }
 }
 
@@ -31,11 +33,12 @@ fn a_cluster_has_formed_when_every_node_is_alive() {
 
 #[test]
 fn a_node_serves_when_all_its_models_do() {
-    assert_eq!(serving(&list("alive"), 3), NODES.len());
+    let wanted = MODELS.map(|name| Model { name, onnx: &[], settings: None, files: &[] });
+    assert_eq!(serving(&list("alive"), &wanted), NODES.len());
     let mut list = list("alive");
     let models = &mut list.members[1].member.as_mut().unwrap().models;
     models[0].state = ModelState::Loading;
-    assert_eq!((serving(&list, 3), unavailable(&list)), (NODES.len() - 1, None));
+    assert_eq!((serving(&list, &wanted), unavailable(&list)), (NODES.len() - 1, None));
     let models = &mut list.members[1].member.as_mut().unwrap().models;
     models[0].state = ModelState::Unavailable;
     models[0].reason = Some("no opset 99".into());

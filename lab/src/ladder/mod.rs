@@ -8,7 +8,7 @@
 
 mod generator;
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use lineside_client::Client;
 use tokio::time::{Instant, sleep_until};
@@ -45,7 +45,10 @@ const PLAN: Plan = Plan {
         name: "add",
         onnx: include_bytes!("../../../models/repository/add/1/model.onnx"),
         settings: None,
+        files: &[],
     }],
+    shares: false,
+    engine: &[],
 };
 
 /// How the ladder runs.
@@ -138,6 +141,11 @@ async fn ladder(
     }
     client.close().await;
     Ok(Report { via: options.via, length: options.length, rungs })
+}
+
+/// Sends sums to a gateway at a rate, for so long, and waits for their answers.
+pub async fn load(http: SocketAddr, rate: u32, length: Duration) -> Run {
+    generator::run(&Endpoint::Http(http), rate, length).await
 }
 
 /// Starts all members and waits until they are one cluster that serves.

@@ -101,6 +101,9 @@ impl Breaker<'_> {
     }
 
     async fn breaks(&mut self, fault: &Fault) -> Result<(), LabError> {
+        if fault.member.is_some() {
+            self.load.begin_texts().await;
+        }
         // Before it is done: what is sent meanwhile is sent into it.
         let now = Instant::now();
         self.load.tally().breaks(fault.kind, now);
@@ -108,7 +111,10 @@ impl Breaker<'_> {
         self.broken.extend(fault.member);
         let member = fault.member.unwrap_or_default();
         match fault.kind {
-            Kind::Kill => self.cluster.kill(member).await,
+            Kind::Kill => {
+                self.cluster.kill(member).await;
+                self.load.killed(member);
+            }
             Kind::Pause => self.signal(member, Signal::STOP),
             Kind::Restart => self.signal(member, Signal::TERM),
             Kind::Cordon => self.order(member, method::MEMBER_CORDON).await?,
@@ -245,7 +251,7 @@ impl Breaker<'_> {
     /// A member that should be whole and is not, as each whole gateway sees it.
     async fn missing(&self) -> Option<&'static str> {
         let is_whole = |name: &&'static str| !self.broken.contains(*name);
-        let models = self.cluster.home().plan().models.len();
+        let models = self.cluster.home().plan().models;
         for gateway in self.cluster.names(Role::Gateway).filter(is_whole) {
             if !self.cluster.is_ready(gateway).await {
                 return Some(gateway);

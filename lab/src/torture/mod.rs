@@ -4,10 +4,12 @@
 //!  torture ──starts──> press, weld, paint, drill (nodes), north, south (gateways), each behind a lossy network (relay)
 //!    ├─ load ──HTTP, JSON-RPC, QUIC──> both gateways     each request has numbers of its own, each answer is checked
 //!    │    └─> ledger, tally ──> report
-//!    └─ schedule (pure, from the seed) ──> breaker       kills, stops, restarts, cordons, cuts, and mends again
+//!    ├─ schedule (pure, from the seed) ──> breaker       kills, stops, restarts, cordons, cuts, and mends again
+//!    └─ changes (likewise) ──> versions of a model come and go; at the end all nodes serve the same one
 //! ```
 
 mod breaker;
+mod changes;
 mod load;
 mod schedule;
 mod tally;
@@ -32,6 +34,7 @@ use breaker::Breaker;
 use load::Load;
 use schedule::{GATEWAYS, NODES};
 
+pub use load::Texts;
 pub use schedule::{Fault, Kind, Schedule};
 pub use tally::{Tally, middle_and_worst};
 
@@ -54,23 +57,40 @@ const PLAN: Plan = Plan {
             name: "add",
             onnx: include_bytes!("../../../models/repository/add/1/model.onnx"),
             settings: None,
+            files: &[],
         },
         Model {
             name: "slow-add",
             onnx: include_bytes!("../../../models/test/slow-add/1/model.onnx"),
             settings: None,
+            files: &[],
         },
         Model {
             name: load::DEADLY_MODEL,
             onnx: include_bytes!("../../../models/test/divide/1/model.onnx"),
             settings: None,
+            files: &[],
         },
         Model {
             name: "accumulate",
             onnx: include_bytes!("../../../models/test/accumulate/1/model.onnx"),
             settings: Some(include_str!("../../../models/test/accumulate/model.toml")),
+            files: &[],
+        },
+        Model { name: load::PUSHED_MODEL, onnx: load::PUSHED_ONNX, settings: None, files: &[] },
+        Model {
+            name: load::TEXT_MODEL,
+            onnx: include_bytes!("../../../models/test/talk/model.onnx"),
+            settings: Some("[generate]\nthreads = 1\n"),
+            files: &[
+                ("config.json", include_bytes!("../../../models/test/talk/config.json")),
+                ("tokenizer.json", include_bytes!("../../../models/test/talk/tokenizer.json")),
+                ("tokenizer_config.json", include_bytes!("../../../models/test/talk/tokenizer_config.json")),
+            ],
         },
     ],
+    shares: true,
+    engine: &[NODES[0], NODES[1], NODES[2]],
 };
 
 /// How the torture runs.
@@ -130,7 +150,8 @@ pub fn run(options: &Options, programs: Programs, mut progress: impl Progress) -
         schedule.faults.len(),
         options.length.as_secs_f64()
     ));
-    crate::run("the torture", PLAN, programs, progress, async |stage| {
+    let plan = if programs.nats_server.is_some() { PLAN } else { Plan { engine: &[], ..PLAN } };
+    crate::run("the torture", plan, programs, progress, async |stage| {
         let Stage { cluster, stop, progress } = stage;
         let outcome = tokio::select! {
             outcome = Box::pin(torture(cluster, options, seed, schedule, progress)) => outcome,
@@ -160,10 +181,23 @@ async fn torture(
         .into_iter()
         .map(|name| Ok(cluster.gateway_addresses(name)?.1))
         .collect::<Result<_, LabError>>()?;
-    let load = Load::start(http, client.clone(), cluster.home().names().clone(), options.rate, seed);
+    progress.step("waiting for a text that nothing disturbs");
+    let text = load::undisturbed(&client).await.or_fail("the language model writes no text", "")?;
+    let load = Load::start(load::Options {
+        gateways: http,
+        client: client.clone(),
+        admin: admin.clone(),
+        names: cluster.home().names().clone(),
+        rate: options.rate,
+        seed,
+        length: options.length,
+        text,
+    });
     let begun = Instant::now();
-    progress
-        .stage(format_args!("load: {} requests/s and sequences, by HTTP, JSON-RPC and QUIC", options.rate));
+    progress.stage(format_args!(
+        "load: {} requests/s, sequences and texts, by HTTP, JSON-RPC and QUIC",
+        options.rate
+    ));
     let mut breaker = Breaker {
         cluster,
         relays: &relays,

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use hdrhistogram::Histogram;
 use tokio::time::Instant;
 
-use super::schedule::Kind;
+use super::{load::Texts, schedule::Kind};
 
 /// Longest latency that a histogram tells apart: callers wait for less.
 const LATENCY_US_MAX: u64 = 120_000_000;
@@ -87,6 +87,16 @@ pub struct Tally {
     pub unsent: u64,
     /// Stateful requests in doubt whose effect was looked up afterwards.
     pub looked_up: u64,
+    /// Jobs that got a receipt: each must have its answer in the end.
+    pub jobs: u64,
+    /// Those of them of which other machines had copies.
+    pub jobs_copied: u64,
+    /// What became of texts.
+    pub texts: Texts,
+    /// Versions of a model that were brought in, and taken away again.
+    pub pushed: u64,
+    /// See `pushed`.
+    pub removed: u64,
     /// Typed errors that must not be, by code.
     pub forbidden: BTreeMap<String, u64>,
     /// Some of those in words, and members that did not end in order.
@@ -113,6 +123,11 @@ impl Default for Tally {
             hung_up: 0,
             unsent: 0,
             looked_up: 0,
+            texts: Texts::default(),
+            jobs: 0,
+            jobs_copied: 0,
+            pushed: 0,
+            removed: 0,
             forbidden: BTreeMap::new(),
             complaints: Vec::new(),
             rough_ends: 0,

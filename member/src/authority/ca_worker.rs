@@ -12,17 +12,19 @@ use std::{
         mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel},
     },
     thread,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use futures_util::future::BoxFuture;
 use lineside_certs::{
-    Authority, AuthorityError, Clock, Credentials, JoinCertificates, JoinRefusal, PeerIdentity, RenewRefusal,
+    Authority, AuthorityError, Clock, Credentials, Identity, JoinCertificates, JoinRefusal, PeerIdentity,
+    RenewRefusal, Subject, Token, TokenOrder,
 };
 use lineside_mesh::Enrolment;
 use lineside_wire::{
-    Enrolled, Fault, FaultCode, JoinParams, NodeId, RenewExpiredParams, RenewParams, SignedTrust, WebParams,
+    Enrolled, Fault, FaultCode, JoinParams, NodeId, RenewExpiredParams, RenewParams, Role, SignedTrust,
+    WebParams,
 };
 use tokio::{
     sync::{oneshot, watch},
@@ -49,14 +51,46 @@ const CERTIFICATES_EVERY: Duration = Duration::from_secs(3600);
 
 /// What the worker is asked for.
 enum Job {
-    Join { params: JoinParams, exporter: [u8; 32], remote: SocketAddr, answer: Answer },
-    RenewExpired { params: RenewExpiredParams, exporter: [u8; 32], remote: SocketAddr, answer: Answer },
-    Renew { peer: Box<PeerIdentity>, params: RenewParams, answer: Answer, _place: QueueSlot },
-    Web { peer: Box<PeerIdentity>, params: WebParams, answer: Answer, _place: QueueSlot },
-    Merge { seen: Box<SignedTrust> },
+    Join {
+        params: JoinParams,
+        exporter: [u8; 32],
+        remote: SocketAddr,
+        answer: Answer,
+    },
+    RenewExpired {
+        params: RenewExpiredParams,
+        exporter: [u8; 32],
+        remote: SocketAddr,
+        answer: Answer,
+    },
+    Renew {
+        peer: Box<PeerIdentity>,
+        params: RenewParams,
+        answer: Answer,
+        _place: QueueSlot,
+    },
+    Web {
+        peer: Box<PeerIdentity>,
+        params: WebParams,
+        answer: Answer,
+        _place: QueueSlot,
+    },
+    Merge {
+        seen: Box<SignedTrust>,
+    },
+    /// A token for one machine, and when it ends.
+    Invite {
+        order: TokenOrder,
+        answer: Answer<(Token, SystemTime)>,
+    },
+    /// An administrator of this name, for one order.
+    Admin {
+        name: String,
+        answer: Answer<Credentials>,
+    },
 }
 
-type Answer = oneshot::Sender<Result<Enrolled, Fault>>;
+type Answer<T = Enrolled> = oneshot::Sender<Result<T, Fault>>;
 
 /// Nodes whose renewal waits: each has one place, so that one that asks without end keeps nobody else away.
 type WaitingNodes = Arc<Mutex<BTreeSet<NodeId>>>;
@@ -174,7 +208,20 @@ impl CaHandle {
         self.jobs.try_send(Job::Merge { seen: Box::new(seen) }).is_ok()
     }
 
-    fn ask(&self, job: impl FnOnce(Answer) -> Job) -> BoxFuture<'static, Result<Enrolled, Fault>> {
+    /// Makes a token for one machine; it says nothing yet of where the machine goes.
+    pub(crate) fn invite(&self, order: TokenOrder) -> BoxFuture<'static, Result<(Token, SystemTime), Fault>> {
+        self.ask(|answer| Job::Invite { order, answer })
+    }
+
+    /// Makes an administrator, whose certificate is on no disk.
+    pub(crate) fn admin(&self, name: String) -> BoxFuture<'static, Result<Credentials, Fault>> {
+        self.ask(|answer| Job::Admin { name, answer })
+    }
+
+    fn ask<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(Answer<T>) -> Job,
+    ) -> BoxFuture<'static, Result<T, Fault>> {
         let (answer, answered) = oneshot::channel();
         let refused = match self.jobs.try_send(job(answer)) {
             Ok(()) => None,
@@ -281,7 +328,27 @@ impl CaWorker {
                 let _gone = answer.send(issued.map_err(|refusal| renew_fault(&refusal)));
             }
             Job::Merge { seen } => self.merge(seen),
+            Job::Invite { answer, .. } if answer.is_closed() => {}
+            Job::Invite { order, answer } => {
+                let token = self.authority.create_token(&order, now);
+                let ends = now + order.lifetime;
+                let _gone =
+                    answer.send(token.map(|token| (token, ends)).map_err(|error| order_fault(&error)));
+            }
+            Job::Admin { answer, .. } if answer.is_closed() => {}
+            Job::Admin { name, answer } => {
+                let _gone = answer.send(self.admin(name, now));
+            }
         }
+    }
+
+    fn admin(&self, name: String, now: SystemTime) -> Result<Credentials, Fault> {
+        let issued = self.authority.issue(&Subject::new(Role::Admin, name), now);
+        let issued = issued.map_err(|error| order_fault(&error))?;
+        let identity = Identity::of(&issued);
+        let broken =
+            |_| Fault::new(FaultCode::Internal, "the authority has made a certificate that cannot be used");
+        Ok(Credentials::new(Arc::new(identity.map_err(broken)?), self.clock.clone()))
     }
 
     fn merge(&mut self, seen: Box<SignedTrust>) {
@@ -374,6 +441,14 @@ fn renew_fault(refusal: &RenewRefusal) -> Fault {
             .retry_after_ms(u64::try_from(within.as_millis()).unwrap_or(u64::MAX)),
         RenewRefusal::Request(_) => Fault::new(FaultCode::InvalidParams, refusal.to_string()),
         RenewRefusal::Authority(error) => cannot(error),
+    }
+}
+
+/// What an operator has asked for, and did not get. It may be a name that cannot be used.
+fn order_fault(error: &AuthorityError) -> Fault {
+    match error {
+        AuthorityError::File { .. } | AuthorityError::Busy(_) => cannot(error),
+        error => Fault::new(FaultCode::InvalidParams, error.to_string()),
     }
 }
 

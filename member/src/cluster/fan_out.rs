@@ -32,6 +32,12 @@ pub(crate) fn nodes(rows: &[MemberRow]) -> Vec<Target> {
     rows.iter().filter(|row| is_node(row) && is_present(row)).map(target).collect()
 }
 
+/// The members that are there and forward calls, but for this one.
+pub(crate) fn other_gateways(rows: &[MemberRow], own: NodeId) -> Vec<Target> {
+    let is_gateway = |row: &&MemberRow| row.member.as_ref().is_some_and(|member| member.gateway);
+    rows.iter().filter(|row| row.node != own && is_present(row)).filter(is_gateway).map(target).collect()
+}
+
 /// The nodes that serve this version.
 pub(crate) fn serving(rows: &[MemberRow], params: &ModelParams) -> Vec<Target> {
     let is_it = |model: &ModelInfo| model.name == params.model && Some(model.version) == params.version;

@@ -8,7 +8,8 @@ use std::sync::{
 use arc_swap::ArcSwap;
 use lineside_certs::Identity;
 use lineside_wire::{
-    ClusterId, Greeting, MemberState, NodeId, PROTOCOL_VERSION, REQUEST_LIST_BYTES_MAX, shorten_models,
+    ClusterId, GREETED_COPIES_MAX, Greeting, MemberState, NodeId, PROTOCOL_VERSION, REQUEST_LIST_BYTES_MAX,
+    shorten_models,
 };
 
 use super::clock_skew;
@@ -44,6 +45,7 @@ pub(crate) fn initial_state(
         epoch,
         cordoned: roles.node && is_cordoned(&state_directory(config)),
         weight: u16::try_from(config.node.weight.get()).unwrap_or(u16::MAX),
+        labels: config.member.labels_by_name(),
         ..MemberState::new(identity.node(), identity.role(), config.member.listen)
     };
     trust_agent::describe(&mut state, identity, authority);
@@ -67,7 +69,12 @@ impl LocalMember {
     /// This member's greeting to a peer.
     pub(crate) fn greeting(&self) -> Greeting {
         let mut member = MemberState::clone(&self.state.load());
-        if !shorten_models(&mut member.models, REQUEST_LIST_BYTES_MAX) {
+        let shared = member.shared.as_ref().map_or(0, |shared| shared.copies.len() + shared.removals.len());
+        let is_long = shared > GREETED_COPIES_MAX;
+        if is_long {
+            member.shared = None;
+        }
+        if !shorten_models(&mut member.models, REQUEST_LIST_BYTES_MAX) || is_long {
             // Of a revision before the one that gossip tells of: whoever is greeted asks for the whole list.
             member.revision = 0;
         }

@@ -3,12 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use lineside_discovery::Discovery;
+use lineside_gateway::Shared;
 use lineside_node::Node;
 use lineside_wire::problem;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::local_member::LocalMember;
-use crate::authority::ca_worker::CaHandle;
+use crate::{authority::ca_worker::CaHandle, engine::LocalServer, models::SharingProblem};
 
 /// How often it is looked whether something has changed; the authority is looked at as often.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -19,6 +20,11 @@ pub(crate) struct Problems {
     pub(crate) authority: Option<String>,
     pub(crate) ca: Option<CaHandle>,
     pub(crate) node: Option<Node>,
+    pub(crate) sharing: SharingProblem,
+    /// The gateway, where there is one.
+    pub(crate) gateway: Option<Arc<Shared>>,
+    /// What keeps copies of jobs here, if the settings say so.
+    pub(crate) engine: Arc<LocalServer>,
 }
 
 impl Problems {
@@ -37,7 +43,32 @@ impl Problems {
         let models = self.node.as_ref().and_then(Node::repository_gone).map(|reason| {
             format!("its model repository is gone ({reason}): what is loaded serves on, until this member is started again")
         });
-        let named = [(problem::AUTHORITY, authority), (problem::MODELS, models)];
+        let copies = self.sharing.load().as_deref().cloned();
+        let named = [
+            (problem::AUTHORITY, authority),
+            (problem::MODELS, models),
+            (problem::COPIES, copies),
+            (problem::BROKERS, self.brokers()),
+            (problem::JOBS, self.engine.problem(Instant::now()).or_else(|| self.jobs())),
+        ];
         named.into_iter().filter_map(|(about, problem)| Some((about.to_owned(), problem?))).collect()
+    }
+
+    /// What keeps jobs from being copied, or may soon.
+    fn jobs(&self) -> Option<String> {
+        let problem = self.gateway.as_ref()?.jobs()?.engine()?.problem?;
+        Some(format!("copies of jobs: {problem}"))
+    }
+
+    /// The first that something is wrong with, and how many more there are.
+    fn brokers(&self) -> Option<String> {
+        let brokers = self.gateway.as_ref()?.jobs()?.brokers();
+        let mut wrong = brokers.into_iter().filter_map(|broker| Some((broker.name, broker.problem?)));
+        let (name, problem) = wrong.next()?;
+        let more = match wrong.count() {
+            0 => String::new(),
+            more => format!(", and {more} more (`lineside jobs` lists them)"),
+        };
+        Some(format!("no requests come from {name}: {problem}{more}"))
     }
 }

@@ -68,8 +68,30 @@ const MEMORY_MIN: u64 = 1 << 20;
 /// Least memory of a trial: ONNX Runtime itself takes a tenth of it, and a small model no more.
 const TRIAL_MEMORY_MIN: u64 = 256 << 20;
 
+/// Labels of a machine: everybody keeps those of all.
+const LABELS_MAX: usize = 32;
+
+/// Least rate of copies: a model of a gigabyte would take half a day.
+const SHARE_RATE_MIN: u64 = 512 << 10;
+
 /// Models that are named for the start: a node holds no more versions.
 const MODELS_MAX: usize = 64;
+
+/// Whether this can be the address of a collector, which stands in the plant: it is not asked by HTTPS. Nor by name and
+/// password, which would be in the log with the address.
+fn is_collector(address: &str) -> bool {
+    let host = address.strip_prefix("http://").unwrap_or_default();
+    !host.is_empty() && host.len() <= 256 && host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'@')
+}
+
+/// Servers that keep copies of jobs: NATS has no larger groups that vote.
+const SERVERS_MAX: usize = 9;
+
+/// Times without a sign of life. Below, a restart would count as a loss; above, nobody waits for the result any more.
+const TAKEOVERS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(86_400);
+
+/// What is shown of a secret. No setting takes it.
+const HIDDEN: &str = "(hidden)";
 
 pub(super) struct Key {
     /// Its table in the file.
@@ -92,6 +114,18 @@ impl Key {
     /// `section.name`.
     pub(super) fn path(&self) -> String {
         format!("{}.{}", self.section, self.name)
+    }
+
+    /// Whether nobody is to see its value.
+    pub(super) fn is_secret(&self) -> bool {
+        self.name.ends_with("_secret")
+    }
+
+    /// The value as people see it.
+    pub(super) fn shown(&self, config: &Config) -> toml::Value {
+        let value = (self.get)(config);
+        let is_set = value != (self.get)(&Config::default());
+        if self.is_secret() && is_set { toml::Value::String(HIDDEN.to_owned()) } else { value }
     }
 
     /// The environment variable that sets it.
@@ -179,6 +213,9 @@ can object. \"auto\" is the preset's: 4 with \"lan\", 5 with \"fast\"."
     member.drain_within: live "a time from 1s to 1h, for example \"30s\"", if |time| POLLS.contains(time);
     "How long a member that is told to end, by SIGTERM or `lineside drain`, finishes what runs. What
 takes longer is cut off; a supervisor must wait longer than this before it kills."
+    member.labels: "a list of at most 32 labels, for example [\"line=4\", \"gpu=yes\"]",
+        if |labels: &Vec<String>| labels.len() <= LABELS_MAX && labels.iter().all(|label| is_label(label));
+    "What this machine is, so that a model can say which machines have it (place in its settings)."
     node.models: "a directory, or \"auto\"";
     "The model repository: <models>/<name>/<version>/model.onnx or <models>/<name>.onnx.
 \"auto\" is the folder models in the data directory."
@@ -225,9 +262,21 @@ node."
     "Most memory of such a trial, without what it reads of mapped files. \"auto\" is three quarters of the
 machine's."
     node.model_cache: "a directory, \"none\" or \"auto\"";
-    "Where the findings of trials, optimised models and compiled engines are kept, by the models' hashes.
-\"auto\" is the folder cache/models in the data directory. With \"none\" each start tries all models
-anew."
+    "Where the findings of trials, optimised models, graphs of GGUF files and compiled engines are kept,
+by the models' hashes. \"auto\" is the folder cache/models in the data directory. With \"none\" each
+start tries all models anew."
+    node.share: "true, false or \"auto\"";
+    "Whether this node copies the models that the other nodes have, and gives them its own. \"auto\" does so
+with a data directory that was made by a release that can, and not after an upgrade of an older one."
+    node.share_rate: "0B or a size from 512KiB, for example \"50MiB\"; 0B does not limit",
+        if |size: &Size| size.0 == 0 || size.0 >= SHARE_RATE_MIN;
+    "Bytes that these copies may take of the network in a second, each way. While the node has calls they
+take less, down to an eighth of it."
+    node.old_versions: "a whole number from 0 to 1000", if |versions| *versions <= 1_000;
+    "Copied versions of each model that this node keeps though no machine serves them any more: the
+newest, to go back to. Older ones are deleted. What people put or pushed to this node stays."
+    node.signed_only: "true or false";
+    "Whether this node serves only models that the authority has signed: see `lineside models sign`."
     gateway.http: "an IP address with a port, for example \"0.0.0.0:8080\"";
     "Where HTTP is served (TCP). Use \"127.0.0.1:8080\" to serve this machine only."
     gateway.grpc: "an IP address with a port, for example \"0.0.0.0:8001\", or \"none\"" as OrNone;
@@ -267,6 +316,13 @@ get smaller."
     gateway.model_control: live "\"keys\", \"open\" or \"off\"";
     "Who may load and unload models and change the log over HTTP and gRPC: holders of a key with that
 method and admins, whoever is let in, or nobody."
+    gateway.recent: live "a whole number from 0 to 1000", if |n| *n <= 1_000;
+    "Pictures that are kept in memory with their verdicts, the latest ones, 64 MiB at most. Holders of an
+API key that names requests.get see them on the page of this gateway."
+    gateway.traces: live "the address of a collector without a password, for example \"http://127.0.0.1:4318\", or \"none\""
+        as OrNone, if |collector: &Option<String>| collector.as_deref().is_none_or(is_collector);
+    "Where traces go: a collector that takes OTLP over HTTP. Each request that is traced is told hop by
+hop; see docs/operations.md."
     gateway.shards: "a whole number from 1 to 64, or \"auto\"", if |shards| shards.is_none_or(|n| n.get() <= 64);
     "Threads that serve HTTP, each with its own connections to the nodes. \"auto\" is one per core for
 `lineside gateway` and 1 for `lineside up`, whose cores belong to the models."
@@ -303,6 +359,10 @@ nothing was sent for a while, and paid off afterwards."
     gateway.x_ratelimit: live "true or false";
     "Whether answers carry X-RateLimit-Limit, -Remaining and -Reset beside RateLimit, for clients that
 know the older names."
+    gateway.shared_memory: live "true or false";
+    "Whether programs on this machine may leave tensors in memory that they share with the gateway, as
+Triton's clients can. Whoever may use models then reaches the shared memory (/dev/shm) that this
+process may open."
     gateway.attempts_max: live "a whole number from 1 to 16", if |attempts| attempts.get() <= 16;
     "Nodes tried for one request, the first included; 1 turns failover off. All tries share one deadline."
     gateway.balancing: live "\"least_load\", \"round_robin\", \"weighted_round_robin\", \"power_of_two\" or \"rendezvous\"";
@@ -356,6 +416,28 @@ Without it, nobody is called. A host with a port (\"mes.lan:8080\") means that p
     jobs.webhook_key: "the path of a file, or \"auto\"";
     "The file with what webhooks are signed by. \"auto\" makes one beside the jobs; give several gateways the
 same, so that receivers need to know one secret only."
+    jobs.webhook_ca: live "the path of a file, or \"auto\"";
+    "The file with the authorities (PEM) that webhooks with HTTPS trust. \"auto\" is the list of the system."
+    jobs.engine: live "a list of one, three or five names of members, for example [\"press\", \"weld\", \"paint\"]",
+        if |members: &Vec<String>| members.iter().all(|name| is_name(name));
+    "Members that run servers which keep copies of jobs: with three, jobs survive the loss of their
+machine. Set it with `lineside jobs engine add`, which gives all members the same."
+    jobs.engine_secret: live "64 hexadecimal digits, or \"none\"" as OrNone;
+    "What lets members into these servers. `lineside jobs engine add` makes one."
+    jobs.nats: "a list of one or of 3 to 9 addresses without a password, for example [\"nats://nats-1.lan:4222\"]",
+        if |servers: &Vec<String>| servers.len() <= SERVERS_MAX;
+    "The same with NATS servers of the plant (2.12 or newer, with JetStream), in the place of jobs.engine.
+Give all gateways the same. tls:// encrypts; tls://line-4@nats-1.lan names a user."
+    jobs.nats_password_file: "the path of a file, or \"none\"" as OrNone;
+    "The file with the password of that user, read at each connection."
+    jobs.nats_ca: "the path of a file, or \"auto\"";
+    "The file with the authorities (PEM) that connections with tls:// trust. \"auto\" is the list of the
+system."
+    jobs.nats_required: "true or false";
+    "Whether a job is refused with 503 while no copy can be kept. With false, it is taken and on this
+machine's disk alone until the servers are back."
+    jobs.takeover_after: "a time from 10s to 24h, for example \"1m\"", if |time| TAKEOVERS.contains(time);
+    "How long a gateway gives no sign of life before others run the jobs that it has copied."
     certs.member_lifetime: "a time from 10s to 8760h, for example \"336h\"", if |time| LIFETIMES.contains(time);
     "How long certificates of nodes and gateways live that this machine issues, where it has the
 authority's key. They renew by themselves before half of it is over, so the key may be off for
@@ -376,9 +458,15 @@ passphrase`. With \"none\", a member cannot use such a key and commands ask for 
     "Which lines are written to stderr."
 }
 
-fn is_name(name: &str) -> bool {
+pub(super) fn is_name(name: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(allowed)
+}
+
+/// `line=4`, or `gpu`.
+fn is_label(label: &str) -> bool {
+    let (name, value) = label.split_once('=').unwrap_or((label, "yes"));
+    is_name(name.trim()) && is_name(value.trim())
 }
 
 fn is_web_names(names: &[String]) -> bool {

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    fmt,
+    fmt, io,
     ops::Range,
     path::{Path, PathBuf},
 };
@@ -15,9 +15,10 @@ use toml::{
 };
 
 use super::{
-    Config, Control, GatewayConfig, Node, Tls,
+    Config, Control, GatewayConfig, Node, Tls, brokers,
     error::{InvalidConfig, Mistake},
     keys::{KEYS, Key},
+    pushed::PushedSettings,
     setting::Raw,
 };
 
@@ -43,12 +44,16 @@ pub enum Origin {
     Default,
     /// A line of a file.
     File {
+        /// Which file.
         file: PathBuf,
         /// Which line; the first is 1.
         line: usize,
     },
     /// An environment variable.
-    Environment { variable: String },
+    Environment {
+        /// Its name.
+        variable: String,
+    },
     /// A flag of the command line.
     Flag {
         /// Its name, with dashes.
@@ -116,7 +121,24 @@ impl ConfigSource {
     /// # Errors
     /// Every mistake that was found.
     pub fn load(&self) -> Result<LoadedConfig, InvalidConfig> {
-        load(&Sources::of_process(self.file.clone(), self.flags.clone()))
+        load(&self.sources())
+    }
+
+    /// The same as they would be with this text as the pushed settings.
+    ///
+    /// # Errors
+    /// Every mistake that was found.
+    pub fn load_with(&self, pushed: &[u8]) -> Result<LoadedConfig, InvalidConfig> {
+        load_with(&self.sources(), Some((&self.pushed().file(), pushed)))
+    }
+
+    /// The settings that were pushed to this member.
+    pub fn pushed(&self) -> PushedSettings {
+        pushed(&self.sources())
+    }
+
+    fn sources(&self) -> Sources {
+        Sources::of_process(self.file.clone(), self.flags.clone())
     }
 }
 
@@ -168,6 +190,29 @@ impl LoadedConfig {
 /// # Errors
 /// Every mistake that was found.
 pub fn load(sources: &Sources) -> Result<LoadedConfig, InvalidConfig> {
+    let pushed = pushed(sources);
+    let file = pushed.file();
+    match pushed.read() {
+        Ok(text) => load_with(sources, text.as_deref().map(|text| (&*file, text))),
+        // A command of somebody else, to whom the member's directory is closed.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => load_with(sources, None),
+        Err(error) => {
+            let mistakes = vec![Mistake::Unreadable { file, reason: error.to_string() }];
+            Err(InvalidConfig { mistakes })
+        }
+    }
+}
+
+/// The pushed settings are in the data directory, which the others name.
+fn pushed(sources: &Sources) -> PushedSettings {
+    PushedSettings::of(gathered(sources, None).config.data_dir())
+}
+
+fn load_with(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Result<LoadedConfig, InvalidConfig> {
+    gathered(sources, pushed).finish()
+}
+
+fn gathered(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Loading {
     let mut loading = Loading::default();
     if let Some(file) = &sources.file {
         match std::fs::read(file) {
@@ -177,9 +222,12 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, InvalidConfig> {
             }
         }
     }
+    if let Some((file, text)) = pushed {
+        loading.file(file, text);
+    }
     loading.environment(&sources.environment);
     loading.flags(&sources.flags);
-    loading.finish()
+    loading
 }
 
 /// Loads the settings from the bytes of one file alone: no environment, no flags.
@@ -218,6 +266,11 @@ impl Loading {
             }
         };
         for (section, entries) in table {
+            if section.get_ref() == brokers::SECTION {
+                self.config.brokers = brokers::read(&entries, &place, &mut self.mistakes);
+                self.origins.insert(brokers::SECTION.to_owned(), place(section.span()));
+                continue;
+            }
             let DeValue::Table(entries) = entries.into_inner() else {
                 self.unknown(place(section.span()), section.get_ref());
                 continue;
@@ -256,7 +309,8 @@ impl Loading {
         if (key.set)(&mut self.config, raw) {
             self.origins.insert(path.to_owned(), place);
         } else {
-            let value = raw.describe();
+            // Mistakes are logged.
+            let value = if key.is_secret() { "what is there".to_owned() } else { raw.describe() };
             let allowed = key.allowed;
             let key = path.to_owned();
             self.mistakes.push(Mistake::NotAllowed { place, key, value, allowed });
@@ -278,6 +332,8 @@ impl Loading {
         self.check_ejection();
         self.check_tls();
         self.check_ports();
+        self.check_jobs();
+        self.check_brokers();
         // In the order of the file; what is of no file keeps its place behind.
         self.mistakes.sort_by_key(Mistake::line);
         fail_on(self.mistakes)?;
@@ -375,6 +431,19 @@ impl Loading {
             );
         }
     }
+
+    fn check_jobs(&mut self) {
+        if let Err((setting, why)) = self.config.jobs.check() {
+            self.conflict(&[setting], why, "mend the list, or leave it out");
+        }
+    }
+
+    fn check_brokers(&mut self) {
+        if !self.config.jobs.enabled && !self.config.brokers.is_empty() {
+            let why = "what comes from there becomes a job, and jobs.enabled is false".to_owned();
+            self.conflict(&[brokers::SECTION], why, "set jobs.enabled to true, or leave these tables out");
+        }
+    }
 }
 
 fn fail_on(mistakes: Vec<Mistake>) -> Result<(), InvalidConfig> {
@@ -417,7 +486,7 @@ fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn raw_spanned(value: &Spanned<DeValue<'_>>) -> Raw {
+pub(super) fn raw_spanned(value: &Spanned<DeValue<'_>>) -> Raw {
     match value.get_ref() {
         DeValue::String(text) => Raw::Text(text.to_string()),
         DeValue::Boolean(flag) => Raw::Bool(*flag),

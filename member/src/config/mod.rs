@@ -1,11 +1,13 @@
-//! The settings of a member: file < environment < flags.
+//! The settings of a member: file < pushed settings < environment < flags.
 //!
 //! Every setting is one row of `keys::KEYS`, which knows its name, what is allowed and what it means. The sample
 //! file, `config show`, the messages about mistakes and the test of the documentation all come from that table.
 
+mod brokers;
 mod error;
 mod keys;
 mod load;
+mod pushed;
 mod reload;
 mod setting;
 mod show;
@@ -14,20 +16,24 @@ mod tests;
 mod units;
 
 use std::{
+    collections::BTreeMap,
     net::SocketAddr,
     num::{NonZeroU8, NonZeroU32},
     path::{Path, PathBuf},
     time::Duration,
 };
 
+use lineside_brokers::BrokerConfig;
 use lineside_certs::Lifetimes;
 use lineside_discovery::Pace;
 
 pub use lineside_gateway::{GatewayConfig, JobsConfig, Tls};
+pub use lineside_jobs::EngineSecret;
 
 pub use error::{InvalidConfig, Mistake};
 pub use keys::is_level;
-pub use load::{ConfigSource, Flag, LoadedConfig, Sources, load, load_file};
+pub use load::{ConfigSource, Flag, LoadedConfig, Origin, Sources, load, load_file};
+pub use pushed::{Beginning, PushedSettings, REPLACES_ALL};
 pub use reload::{ChangedKeys, changed_keys};
 pub use show::{Style, sample, show_json, show_text};
 pub use units::{Size, read_time};
@@ -49,6 +55,8 @@ pub struct Config {
     pub gateway: GatewayConfig,
     /// `[jobs]`: what it takes for later.
     pub jobs: JobsConfig,
+    /// `[[brokers]]`: where requests come from beside HTTP.
+    pub brokers: Vec<BrokerConfig>,
     /// `[certs]`: how it issues certificates, where the authority's key is.
     pub certs: Certs,
     /// `[log]`: what it says of itself.
@@ -80,6 +88,8 @@ pub struct Member {
     pub probe_retries: Option<NonZeroU8>,
     /// Longest time that a member which ends finishes what runs.
     pub drain_within: Duration,
+    /// What the machine is, for the choice of machines for a model.
+    pub labels: Vec<String>,
 }
 
 /// How fast a silent member is given up.
@@ -141,6 +151,14 @@ pub struct Node {
     pub trial_memory_max: Option<Size>,
     /// Where findings and optimised models are kept; `None` is below the data directory.
     pub model_cache: Option<MaybeFile>,
+    /// Whether models are copied from the other members, and to them; `None` goes by the age of the data directory.
+    pub share: Option<bool>,
+    /// Bytes a second of these copies, each way; 0 does not limit them.
+    pub share_rate: Size,
+    /// Copied versions of a model that are kept though nobody serves them any more.
+    pub old_versions: u32,
+    /// Whether only models are served that the authority has signed.
+    pub signed_only: bool,
 }
 
 /// How the model repository is looked after.
@@ -191,6 +209,17 @@ pub enum LogFormat {
     Json,
 }
 
+impl Member {
+    /// [`Self::labels`] by their names: `line=4`, or a word alone.
+    pub(crate) fn labels_by_name(&self) -> BTreeMap<String, String> {
+        let labels = self.labels.iter().map(|label| {
+            let (name, value) = label.split_once('=').unwrap_or((label, ""));
+            (name.trim().to_owned(), value.trim().to_owned())
+        });
+        labels.collect()
+    }
+}
+
 impl Default for Member {
     fn default() -> Self {
         Self {
@@ -205,6 +234,7 @@ impl Default for Member {
             probe_timeout: None,
             probe_retries: None,
             drain_within: Duration::from_secs(30),
+            labels: Vec::new(),
         }
     }
 }
@@ -228,6 +258,10 @@ impl Default for Node {
             trial_time_max: Duration::from_secs(120),
             trial_memory_max: None,
             model_cache: None,
+            share: None,
+            share_rate: Size(50 << 20),
+            old_versions: 2,
+            signed_only: false,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! What a running member does with settings that changed: some are put in force, the others wait for a restart.
 
 use super::{
-    Config,
+    Config, brokers,
     keys::{KEYS, Key},
 };
 
@@ -19,7 +19,11 @@ pub fn changed_keys(old: &Config, new: &Config) -> ChangedKeys {
     let differs = KEYS.iter().filter(|key| (key.get)(old) != (key.get)(new));
     let (live, later): (Vec<_>, Vec<_>) = differs.partition(|key| key.take.is_some());
     let paths = |keys: Vec<&Key>| keys.into_iter().map(Key::path).collect();
-    ChangedKeys { live: paths(live), later: paths(later) }
+    let mut changed = ChangedKeys { live: paths(live), later: paths(later) };
+    if old.brokers != new.brokers {
+        changed.later.push(brokers::SECTION.to_owned());
+    }
+    changed
 }
 
 impl Config {

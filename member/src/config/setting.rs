@@ -7,8 +7,10 @@ use std::{
     time::Duration,
 };
 
+use lineside_brokers::Finished;
 use lineside_client::Policy;
 use lineside_gateway::{KeysMode, ModelControl, Network, Tls};
+use lineside_jobs::EngineSecret;
 
 use super::{
     Control, DEFAULT_PORT, LogFormat, MaybeFile, Preset,
@@ -47,12 +49,20 @@ impl Raw {
     /// The value for a person.
     pub(crate) fn describe(&self) -> String {
         match self {
-            Self::Text(text) => format!("{text:?}"),
+            Self::Text(text) => format!("{:?}", without_login(text)),
             Self::Integer(number) => number.to_string(),
             Self::Bool(flag) => flag.to_string(),
             Self::List(entries) => format!("{entries:?}"),
             Self::Other(kind) => (*kind).to_owned(),
         }
+    }
+}
+
+/// An address without the name and password before its host: mistakes are logged.
+fn without_login(text: &str) -> String {
+    match (text.split_once("://"), text.rsplit_once('@')) {
+        (Some((scheme, _)), Some((_, host))) => format!("{scheme}://…@{host}"),
+        _ => text.to_owned(),
     }
 }
 
@@ -159,6 +169,16 @@ impl Setting for String {
 
     fn write(&self) -> toml::Value {
         toml::Value::String(self.clone())
+    }
+}
+
+impl Setting for EngineSecret {
+    fn read(raw: &Raw) -> Option<Self> {
+        raw.text().and_then(Self::new)
+    }
+
+    fn write(&self) -> toml::Value {
+        toml::Value::String(self.as_str().to_owned())
     }
 }
 
@@ -313,6 +333,7 @@ words! {
     Tls { "off" = Off, "cluster" = Cluster, "files" = Files }
     KeysMode { "optional" = Optional, "required" = Required }
     ModelControl { "keys" = Keys, "open" = Open, "off" = Off }
+    Finished { "keep" = Keep, "move" = Move }
 }
 
 #[cfg(test)]

@@ -2,8 +2,10 @@
 
 use std::fmt::Write as _;
 
+use lineside_brokers::BrokerConfig;
+
 use super::{
-    Config,
+    Config, brokers,
     keys::KEYS,
     load::{LoadedConfig, Origin},
 };
@@ -14,6 +16,12 @@ const HEAD: &str = "\
 # An environment variable wins over this file (gateway.deadline is LINESIDE__GATEWAY__DEADLINE), a flag over both.
 # Times are written 250ms, 5s, 2m, 1h; sizes 512B, 64KiB, 64MiB, 1GiB. Unknown keys are refused.
 # `lineside config check FILE` finds mistakes; `lineside config show --origin` tells where each value comes from.
+";
+
+/// What stands before the keys of `[[brokers]]` where there is none.
+const BROKERS: &str = "\
+# One table for each watched folder and broker that requests come from. None is the default; these are the keys:
+# [[brokers]]
 ";
 
 /// How settings are written for people.
@@ -42,7 +50,7 @@ pub fn show_text(loaded: &LoadedConfig, style: Style) -> String {
             // Writing to a String cannot fail.
             let _ = writeln!(text, "{gap}[{section}]");
         }
-        let line = format!("{} = {}", key.name, (key.get)(&loaded.config));
+        let line = format!("{} = {}", key.name, key.shown(&loaded.config));
         match style {
             Style::Plain => text.push_str(&line),
             Style::Origins => {
@@ -57,7 +65,23 @@ pub fn show_text(loaded: &LoadedConfig, style: Style) -> String {
         }
         text.push('\n');
     }
+    for broker in &loaded.config.brokers {
+        text.push_str("\n[[brokers]]\n");
+        for key in brokers::KEYS {
+            let _ = writeln!(text, "{} = {}", key.name, (key.get)(broker));
+        }
+    }
     if style == Style::Comments {
+        if loaded.config.brokers.is_empty() {
+            text.push_str(BROKERS);
+            for key in brokers::KEYS {
+                for about in key.about.lines() {
+                    let _ = writeln!(text, "# {about}");
+                }
+                let default = (key.get)(&BrokerConfig::default());
+                let _ = write!(text, "# Allowed: {}.\n# {} = {default}\n\n", key.allowed, key.name);
+            }
+        }
         text.truncate(text.trim_end().len());
         text.push('\n');
     }
@@ -76,9 +100,18 @@ pub fn show_json(loaded: &LoadedConfig) -> serde_json::Value {
             }
             Origin::Flag { flag } => serde_json::json!({"kind": "flag", "flag": flag}),
         };
-        let value = serde_json::json!({"value": (key.get)(&loaded.config), "origin": origin});
+        let value = serde_json::json!({"value": key.shown(&loaded.config), "origin": origin});
         let section = sections.entry(key.section).or_insert_with(|| serde_json::json!({}));
         section[key.name] = value;
+    }
+    if !loaded.config.brokers.is_empty() {
+        let table = |broker| {
+            let value =
+                |key: &brokers::BrokerKey| (key.name.to_owned(), serde_json::json!((key.get)(broker)));
+            brokers::KEYS.iter().map(value).collect::<serde_json::Map<_, _>>().into()
+        };
+        let tables = loaded.config.brokers.iter().map(table).collect();
+        sections.insert(brokers::SECTION.to_owned(), serde_json::Value::Array(tables));
     }
     serde_json::Value::Object(sections)
 }

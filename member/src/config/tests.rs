@@ -2,6 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
+use lineside_brokers::Finished;
 use lineside_disk::text::variants;
 
 use super::{error::Mistake, keys::KEYS, load::*, show::*, *};
@@ -105,6 +106,13 @@ fn a_wrong_value_is_refused_with_what_is_allowed() {
     let mistake = only_mistake("[gateway]\ndeadline = 5");
     assert_eq!(mistake.what(), "line.toml:2: gateway.deadline cannot be 5");
     assert!(mistake.why().starts_with("allowed is a time"), "{}", mistake.why());
+}
+
+#[test]
+fn a_collector_with_a_password_is_refused_and_the_password_not_repeated() {
+    assert!(from_text("[gateway]\ntraces = \"http://127.0.0.1:4318\"").is_ok());
+    let mistake = only_mistake("[gateway]\ntraces = \"http://plant:secret@127.0.0.1:4318\"");
+    assert_eq!(mistake.what(), "line.toml:2: gateway.traces cannot be \"http://…@127.0.0.1:4318\"");
 }
 
 #[test]
@@ -270,8 +278,13 @@ fn the_documentation_has_every_key_with_its_default_and_no_other() {
         Some((key.to_owned(), default.to_owned()))
     };
     let documented: Vec<_> = document.lines().filter_map(row).collect();
-    let real: Vec<_> =
+    let mut real: Vec<_> =
         KEYS.iter().map(|key| (key.path(), (key.get)(&Config::default()).to_string())).collect();
+    let of_brokers = brokers::KEYS
+        .iter()
+        .map(|key| (format!("brokers.{}", key.name), (key.get)(&BrokerConfig::default()).to_string()));
+    let certs = real.iter().position(|(key, _)| key.starts_with("certs.")).unwrap();
+    real.splice(certs..certs, of_brokers);
     assert_eq!(documented, real);
 }
 
@@ -319,4 +332,76 @@ fn mistakes_come_in_the_order_of_the_file() {
     let text = "[member]\nname = \"a b\"\n[gateway]\ndeadlin = \"5s\"\nburst = 0\n";
     let error = from_text(text).unwrap_err();
     assert_eq!(error.mistakes.iter().map(Mistake::line).collect::<Vec<_>>(), [2, 4, 5]);
+}
+
+#[test]
+fn servers_for_copies_of_jobs_can_outvote_a_failure_and_have_no_password() {
+    let of = |servers: &str| from_text(&format!("[jobs]\nnats = [{servers}]\n"));
+    let three = r#""nats://a.lan", "nats://b.lan", "nats://c.lan""#;
+    assert_eq!(of(three).unwrap().config.jobs.nats.len(), 3);
+    for (servers, part) in [
+        (r#""nats://a.lan", "nats://b.lan""#, "name three"),
+        (r#""a.lan""#, "nats://nats-1.lan"),
+        (r#""nats://line-4:secret@a.lan""#, "password"),
+    ] {
+        let mistakes = of(servers).unwrap_err().mistakes;
+        let told = format!("{}: {}; {}", mistakes[0].what(), mistakes[0].why(), mistakes[0].remedy());
+        assert!(told.contains("jobs.nats") && told.contains(part) && !told.contains("secret"), "{told}");
+    }
+}
+
+#[test]
+fn the_secret_of_the_engine_is_in_force_at_once_and_never_shown() {
+    let secret = "5ec7e7".repeat(11)[..64].to_owned();
+    let text = |secret: &str| {
+        format!("[jobs]\nengine = [\"press\", \"weld\", \"paint\"]\nengine_secret = \"{secret}\"\n")
+    };
+    let loaded = from_text(&text(&secret)).unwrap();
+    let changed = changed_keys(&Config::default(), &loaded.config);
+    assert_eq!((changed.live.len(), changed.later.len()), (2, 0));
+    let mut shown =
+        [Style::Plain, Style::Origins, Style::Comments].map(|style| show_text(&loaded, style)).to_vec();
+    shown.extend([show_json(&loaded).to_string(), format!("{:?}", loaded.config)]);
+    for wrong in [format!("{secret}0"), secret[1..].to_owned()] {
+        shown.push(format!("{:?}", from_text(&text(&wrong)).unwrap_err()));
+    }
+    assert!(shown.iter().all(|text| !text.contains(&secret[1..])), "{shown:?}");
+    assert!(from_text(&shown[0]).is_err(), "what is hidden is no secret");
+}
+
+/// One way in, with every key that has no default.
+const CAMERA: &str =
+    "[[brokers]]\nname = \"camera\"\nkind = \"folder\"\nurl = \"/srv/camera\"\nmodel = \"surface\"\n";
+
+#[test]
+fn each_broker_has_a_table_of_its_own() {
+    let text = format!("{CAMERA}finished = \"move\"\n{}", CAMERA.replace("camera", "scale"));
+    let loaded = from_text(&text).unwrap();
+    let names: Vec<_> = loaded.config.brokers.iter().map(|broker| (&*broker.name, broker.finished)).collect();
+    assert_eq!(names, [("camera", Finished::Move), ("scale", Finished::Keep)]);
+    for style in [Style::Plain, Style::Origins, Style::Comments] {
+        assert_eq!(from_text(&show_text(&loaded, style)).unwrap().config, loaded.config, "{style:?}");
+    }
+    assert_eq!(show_json(&loaded)["brokers"][1]["url"], "/srv/scale");
+    let changed = changed_keys(&Config::default(), &loaded.config);
+    assert_eq!((changed.live.len(), changed.later), (0, vec!["brokers".to_owned()]));
+}
+
+#[test]
+fn mistakes_in_a_broker_are_told_with_their_line() {
+    for (text, line, part) in [
+        (CAMERA.replace("model", "modle"), 5, "brokers.model"),
+        (CAMERA.replace("\"folder\"", "\"fax\""), 3, "allowed is \"folder\""),
+        (CAMERA.replace("\"folder\"", "\"mqtt\""), 1, "mqtt://"),
+        (CAMERA.replace("/srv", "srv"), 1, "absolute path"),
+        (CAMERA.replace("kind = \"folder\"\n", ""), 1, "kind is missing"),
+        (format!("{CAMERA}{CAMERA}"), 6, "two have the name camera"),
+        (format!("{CAMERA}{}", CAMERA.replace("\"camera\"", "\"other\"")), 6, "by chance"),
+        (CAMERA.replace("[[brokers]]", "[brokers]"), 1, "[[brokers]]"),
+        (format!("{CAMERA}[jobs]\nenabled = false\n"), 1, "jobs.enabled"),
+    ] {
+        let mistakes = from_text(&text).unwrap_err().mistakes;
+        let told = format!("{}: {}; {}", mistakes[0].what(), mistakes[0].why(), mistakes[0].remedy());
+        assert!(mistakes[0].line() == line && told.contains(part), "{told}");
+    }
 }

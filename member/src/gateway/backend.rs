@@ -1,6 +1,7 @@
 //! The cluster behind the gateway: one pool per shard, one balancer for all of them.
 
 use std::{
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -13,12 +14,15 @@ use futures_util::future::{BoxFuture, join_all};
 use lineside_client::{
     CallError, InferCall, InferReply, Panic, Pool, Standing, TextCall, TextStream, TryCounts,
 };
-use lineside_gateway::{Change, Check, Cluster, LogControl, MembershipReport, Sessions, TrustReport};
+use lineside_gateway::{
+    Change, Check, Cluster, Invitation, LogControl, MembershipReport, ModelUpload, Order, Sessions,
+    TrustReport,
+};
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
 use lineside_wire::{
-    ChangeParams, ChangeResult, ClusterStatus, Fault, FaultCode, JobsAnswer, JobsRequest, MembersResult,
-    ModelInfo, ModelName, ModelParams, ModelsResult, NodeId, StatisticsParams, StatisticsResult, decode_part,
-    method,
+    ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Empty, Fault, FaultCode, JobsAnswer,
+    JobsRequest, MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, ModelsResult, NodeId, Role,
+    StatisticsParams, StatisticsResult, decode_part, method,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
@@ -26,7 +30,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{readiness::checks, routing_policy::RoutingPolicy};
+use super::{operators::Operators, readiness::checks, routing_policy::RoutingPolicy, upload::Upload};
 use crate::{
     authority::trust_metrics::TrustMetrics,
     cluster::{
@@ -60,8 +64,11 @@ pub(crate) struct ClusterBackend {
     pub(crate) local: Arc<LocalMember>,
     pub(crate) trust: Arc<TrustMetrics>,
     pub(crate) log: Option<Arc<dyn LogControl>>,
+    pub(crate) operators: Operators,
     /// Whether its calls give way to those of others.
     pub(crate) in_background: AtomicBool,
+    /// Where models are kept that come by HTTP, until they are whole.
+    pub(crate) data_dir: PathBuf,
 }
 
 impl Cluster for ClusterBackend {
@@ -142,12 +149,60 @@ impl Cluster for ClusterBackend {
         Box::pin(self.change_nodes(change, params, deadline))
     }
 
+    fn receive_model(
+        &self,
+        name: ModelName,
+        version: Option<ModelVersion>,
+        by: String,
+    ) -> BoxFuture<'_, Result<Box<dyn ModelUpload>, Fault>> {
+        Box::pin(async move {
+            let place = (self.cluster_state.roster(), self.local.state().node);
+            let mesh = self.pool.transport().clone();
+            let upload = Upload::begin(&self.data_dir, (name, version, by), place, mesh).await?;
+            Ok(Box::new(upload) as Box<dyn ModelUpload>)
+        })
+    }
+
     fn statistics(
         &self,
         params: StatisticsParams,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<StatisticsResult, Fault>> {
         Box::pin(self.sum_statistics(params, deadline))
+    }
+
+    fn activity(&self, deadline: Instant) -> BoxFuture<'_, ActivityResult> {
+        Box::pin(async move {
+            let others = fan_out::other_gateways(self.cluster_state.roster().rows(), self.local.state().node);
+            let answers = self.ask_all(&others, method::GATEWAY_ACTIVITY, &Empty {}, deadline).await;
+            let mut sum = ActivityResult::default();
+            // One of an earlier release does not know the question.
+            answers.into_iter().flatten().for_each(|one| sum.add(one));
+            sum
+        })
+    }
+
+    fn order(
+        &self,
+        order: Order,
+        member: NodeId,
+        by: String,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            let roster = self.cluster_state.roster();
+            let Some(row) = roster.rows().iter().find(|row| row.node == member) else {
+                return Err(Fault::new(
+                    FaultCode::InvalidParams,
+                    "params: node: there is no member with this id",
+                ));
+            };
+            self.operators.order(order, row, by, &self.local, deadline).await
+        })
+    }
+
+    fn invite(&self, role: Role, name: Option<String>) -> BoxFuture<'_, Result<Invitation, Fault>> {
+        Box::pin(self.operators.invite(role, name, self.local.state().address))
     }
 
     fn changes(&self) -> Option<watch::Receiver<()>> {

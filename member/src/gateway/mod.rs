@@ -2,8 +2,10 @@
 
 pub(crate) mod backend;
 pub(crate) mod jobs;
+pub(crate) mod operators;
 pub(crate) mod own_node;
 pub(crate) mod readiness;
 pub(crate) mod routing_policy;
 pub(crate) mod settings;
 pub(crate) mod setup;
+mod upload;

@@ -2,6 +2,7 @@
 
 use std::{
     net::SocketAddr,
+    path::PathBuf,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
@@ -13,7 +14,10 @@ use lineside_mesh::{BindError, Mesh, MeshConfig};
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::{backend::ClusterBackend, own_node::own_node, routing_policy::RoutingPolicy, settings};
+use super::{
+    backend::ClusterBackend, operators::Operators, own_node::own_node, routing_policy::RoutingPolicy,
+    settings,
+};
 use crate::{
     Roles,
     authority::{https_certificate, https_certificate::HttpsCertificate, trust_metrics::TrustMetrics},
@@ -33,6 +37,7 @@ pub(crate) struct BoundGateway {
     policy: Arc<RoutingPolicy>,
     budget: Arc<Budget>,
     log: Option<Arc<dyn LogControl>>,
+    data_dir: PathBuf,
     /// Over which nodes are called for peers.
     calls: Mesh,
 }
@@ -79,7 +84,9 @@ impl GatewayRpcParts<'_> {
             local,
             trust: self.metrics,
             log: gateway.log,
+            operators: Operators::of(self.service),
             in_background: AtomicBool::new(false),
+            data_dir: gateway.data_dir,
         };
         drop(self.service.gateway.set(GatewayRpc::new(Arc::new(cluster), gateway.shared)));
         JoinSet::from_iter([gateway.server.serve(closing.clone())])
@@ -112,6 +119,9 @@ pub(crate) fn bind_gateway(
     let budget = Arc::new(Budget::new(now));
     let shared_balancer = Arc::clone(&balancer);
     let shared_budget = Arc::clone(&budget);
+    let data_dir = config.data_dir();
+    super::upload::clean(&data_dir);
+    let of_shards = data_dir.clone();
     let cluster = move |shard: usize| {
         let mesh = calling_mesh(&parts).map_err(|error| format!("shard {shard}: {error}"))?;
         let ShardParts { service, metrics, policy, log, .. } = &parts;
@@ -128,14 +138,16 @@ pub(crate) fn bind_gateway(
             local,
             trust,
             log: log.clone(),
+            operators: Operators::of(service),
             in_background: AtomicBool::new(false),
+            data_dir: of_shards.clone(),
         }))
     };
     let tls = web.as_ref().map(|web| Arc::clone(&web.tls));
     let shared = Shared::with(settings::gateway_config(config, roles.node), tls, clock);
     let server =
         GatewayServer::bind_shared(Arc::clone(&shared), cluster).map_err(|error| not_serving(&error))?;
-    Ok(BoundGateway { shared, server, balancer, web, policy, budget, log, calls })
+    Ok(BoundGateway { shared, server, balancer, web, policy, budget, log, data_dir, calls })
 }
 
 /// Why a port of the gateway cannot be had, by the setting that people know.

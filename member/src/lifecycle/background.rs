@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use lineside_node::Node;
 use lineside_trust::{Agent, LocalAuthority, Refusals};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use super::{
     cordon::OperatorOrders, data_dir::state_directory, free_memory, reload::Reloader,
@@ -20,6 +20,8 @@ use crate::{
         clock_skew::ClockSkews, isolated_models, problems::Problems,
     },
     config::Config,
+    engine::Engine,
+    models::{Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, rollouts},
 };
 
 impl RunningMember {
@@ -30,6 +32,7 @@ impl RunningMember {
         background.spawn(Arc::clone(cluster_state).follow(discovery.view()));
         if let Some(node) = node.clone() {
             let own = local.state().node;
+            background.spawn(rollouts::follow(node.clone(), own, Arc::clone(cluster_state)));
             background.spawn(isolated_models::follow(node, own, Arc::clone(cluster_state)));
         }
         let announced = announcements::announce_changes(Arc::clone(local), node.clone(), discovery.clone());
@@ -55,16 +58,60 @@ impl RunningMember {
         self.background.spawn(agent.run());
     }
 
+    /// Copies models from the other members, and gives them those that are here.
+    pub(super) fn share_models(
+        &mut self,
+        catalog: Catalog,
+        (server, requests): (Arc<PieceServer>, mpsc::Receiver<ModelRequest>),
+        problem: SharingProblem,
+    ) {
+        let Some(node) = self.node.clone() else { return };
+        let sharing = ModelSharing {
+            local: Arc::clone(&self.local),
+            discovery: self.discovery.clone(),
+            cluster_state: Arc::clone(&self.cluster_state),
+            node,
+            mesh: self.mesh.clone(),
+            server,
+            requests,
+            catalog,
+            problem,
+        };
+        self.background.spawn(Box::pin(sharing.run()));
+    }
+
+    /// Keeps copies of the members' jobs where the settings say so, and has those of the gateway here copied.
+    pub(super) fn copy_jobs(&mut self) {
+        let engine = Engine {
+            local: Arc::clone(&self.local),
+            cluster_state: Arc::clone(&self.cluster_state),
+            mesh: self.mesh.clone(),
+            settings: self.settings.clone(),
+            gateway: self.shared.clone(),
+            here: Arc::clone(&self.service.engine),
+        };
+        self.background.spawn(Box::pin(engine.run()));
+    }
+
     /// Tells people and programs how this member is: its problems, its address, and keep-alives to systemd.
-    /// `authority` is why an authority that is here could not be read.
+    /// `authority` is why an authority that is here could not be read, `sharing` what is wrong with copied models.
     pub(super) fn report(
         &mut self,
         config: &Config,
-        authority: Option<String>,
+        (authority, sharing): (Option<String>, SharingProblem),
         http: Option<SocketAddr>,
         published: AddressFile,
     ) {
-        let problems = Problems { authority, ca: self.service.ca.clone(), node: self.node.clone() };
+        let ca = self.service.ca.clone();
+        let engine = Arc::clone(&self.service.engine);
+        let problems = Problems {
+            authority,
+            ca,
+            node: self.node.clone(),
+            sharing,
+            gateway: self.shared.clone(),
+            engine,
+        };
         self.background.spawn(problems.tell(Arc::clone(&self.local), self.discovery.clone()));
         let watch = AddressWatch {
             advertise: config.member.advertise,

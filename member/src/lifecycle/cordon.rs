@@ -26,25 +26,52 @@ const CORDON_FILE: &str = "cordoned";
 /// Orders that wait: they come from people, one at a time.
 const ORDERS_MAX: usize = 8;
 
-/// The order to leave, as SIGTERM gives it. Clones are the same one; nobody takes it back.
+/// The order to leave, as SIGTERM gives it. Clones are the same one; nobody takes it back, but a restart becomes an end
+/// where somebody orders that, too.
 #[derive(Clone, Debug)]
-pub struct DrainSignal(watch::Sender<bool>);
+pub struct DrainSignal(watch::Sender<Option<AfterDrain>>);
+
+/// What follows when a member has left.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AfterDrain {
+    End,
+    Start,
+}
 
 impl Default for DrainSignal {
     fn default() -> Self {
-        Self(watch::Sender::new(false))
+        Self(watch::Sender::new(None))
     }
 }
 
 impl DrainSignal {
     pub(crate) fn send(&self) {
-        self.0.send_replace(true);
+        self.0.send_replace(Some(AfterDrain::End));
     }
 
-    /// Waits for it. Cancel-safe.
+    /// The order to leave and to start again. Whoever ended the member before that has the last word.
+    pub(crate) fn restart(&self) {
+        self.0.send_if_modified(|order| {
+            let is_new = order.is_none();
+            order.get_or_insert(AfterDrain::Start);
+            is_new
+        });
+    }
+
+    /// Whether the member starts again when it has left.
+    pub(crate) fn is_restart(&self) -> bool {
+        *self.0.borrow() == Some(AfterDrain::Start)
+    }
+
+    /// Waits for the order to end for good. Cancel-safe.
+    pub(crate) async fn ended(&self) {
+        drop(self.0.subscribe().wait_for(|order| *order == Some(AfterDrain::End)).await);
+    }
+
+    /// Waits for any order to leave. Cancel-safe.
     pub(crate) async fn received(&self) {
         // Fails only without a sender, and this is one.
-        drop(self.0.subscribe().wait_for(|received| *received).await);
+        drop(self.0.subscribe().wait_for(Option::is_some).await);
     }
 }
 
@@ -62,7 +89,8 @@ pub(crate) fn is_cordoned(state: &Path) -> bool {
     there
 }
 
-/// Serves operators' calls, on whichever mesh they come.
+/// Serves operators' calls, on whichever mesh they come. Cheap to clone.
+#[derive(Clone)]
 pub(crate) struct OperatorRpc {
     orders: mpsc::Sender<Order>,
     drain: DrainSignal,
@@ -70,6 +98,9 @@ pub(crate) struct OperatorRpc {
 
 /// What [`OperatorRpc`] are told to change, for the one task that changes what the member says of itself.
 pub(crate) struct OperatorOrders(mpsc::Receiver<Order>);
+
+/// Comes when an order is carried out.
+type Changed = oneshot::Receiver<Result<(), Fault>>;
 
 struct Order {
     cordon: bool,
@@ -97,19 +128,17 @@ impl OperatorRpc {
             call.reply.fail(&fault, None);
             return Served::Done;
         }
-        if call.method == method::MEMBER_DRAIN {
-            tracing::info!(by, "told to leave (member.drain)");
-            self.drain.send();
-            call.reply.answer(&Empty {}, None, PayloadBuilder::new());
-            return Served::Done;
-        }
-        let (done, changed) = oneshot::channel();
-        let order = Order { cordon: call.method == method::MEMBER_CORDON, by, done };
-        if self.orders.try_send(order).is_err() {
-            let text = "other orders to this member are still being carried out";
-            call.reply.fail(&Fault::new(FaultCode::Busy, text).retry_after_ms(1_000), None);
-            return Served::Done;
-        }
+        let changed = match self.begin(&call.method, by) {
+            Ok(Some(changed)) => changed,
+            Ok(None) => {
+                call.reply.answer(&Empty {}, None, PayloadBuilder::new());
+                return Served::Done;
+            }
+            Err(fault) => {
+                call.reply.fail(&fault, None);
+                return Served::Done;
+            }
+        };
         Served::Later(Box::pin(async move {
             // Nobody answers any more when the member has finished what it had.
             match changed.await.unwrap_or_else(|_| Err(leaving(""))) {
@@ -120,9 +149,38 @@ impl OperatorRpc {
     }
 }
 
+impl OperatorRpc {
+    /// Has an order carried out that this member's own gateway was given, by somebody who may.
+    pub(crate) async fn order(&self, asked: &str, by: String, local: &MemberState) -> Result<(), Fault> {
+        makes_sense(asked, local)?;
+        match self.begin(asked, by)? {
+            Some(changed) => changed.await.unwrap_or_else(|_| Err(leaving(""))),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives an order to whom it concerns. `None` of one that needs no answer: the process ends.
+    fn begin(&self, asked: &str, by: String) -> Result<Option<Changed>, Fault> {
+        if asked == method::MEMBER_DRAIN {
+            tracing::info!(by, "told to leave (member.drain)");
+            self.drain.send();
+            return Ok(None);
+        }
+        let (done, changed) = oneshot::channel();
+        let order = Order { cordon: asked == method::MEMBER_CORDON, by, done };
+        match self.orders.try_send(order) {
+            Ok(()) => Ok(Some(changed)),
+            Err(_) => {
+                let text = "other orders to this member are still being carried out";
+                Err(Fault::new(FaultCode::Busy, text).retry_after_ms(1_000))
+            }
+        }
+    }
+}
+
 /// Beside admins only the member itself: a command on its own machine, with its identity. Whoever can read that key can
 /// end the process, too.
-fn may(call: &Incoming, local: &MemberState) -> Result<(), Fault> {
+pub(super) fn may(call: &Incoming, local: &MemberState) -> Result<(), Fault> {
     if call.peer.role == Role::Admin || call.peer.node == local.node {
         return Ok(());
     }
@@ -250,5 +308,17 @@ mod tests {
         let received = order.clone();
         tokio::join!(order.received(), async { received.send() });
         order.received().await;
+    }
+
+    #[tokio::test]
+    async fn whoever_ends_a_member_that_restarts_has_the_last_word() {
+        let order = DrainSignal::default();
+        order.restart();
+        order.received().await;
+        assert!(order.is_restart());
+        order.send();
+        order.restart();
+        assert!(!order.is_restart());
+        order.ended().await;
     }
 }

@@ -27,6 +27,13 @@ pub fn state_directory(config: &Config) -> PathBuf {
     config.data_dir().join(STATE_DIRECTORY)
 }
 
+/// Whether a process has this data directory now. Other than the process id in its address file, which may be somebody
+/// else's after a power cut, the lock ends with the process.
+pub fn is_in_use(data: &Path) -> bool {
+    let Ok(lock) = fs::File::open(data.join(LOCK_FILE)) else { return false };
+    matches!(flock(&lock, FlockOperation::NonBlockingLockShared), Err(rustix::io::Errno::WOULDBLOCK))
+}
+
 /// Takes the data directory for this process.
 ///
 /// # Errors
@@ -158,7 +165,9 @@ mod tests {
     fn a_data_directory_serves_one_process_and_forgets_its_address() {
         let home = tempfile::tempdir().expect("a directory");
         let data = home.path().join("data");
+        assert!(!is_in_use(&data));
         let locked = DataDirLock::try_lock(&data).expect("writable").expect("free");
+        assert!(is_in_use(&data));
         assert!(DataDirLock::try_lock(&data).expect("writable").is_none());
         let node = NodeId::from_bytes([1; 16]);
         let members = ([127, 0, 0, 1], 7443).into();
@@ -167,7 +176,7 @@ mod tests {
         let text = fs::read_to_string(data.join(ADDRESS_FILE)).expect("there");
         assert_eq!(serde_json::from_str::<AddressFile>(&text).expect("whole"), file);
         drop(locked);
-        assert!(!data.join(ADDRESS_FILE).exists());
+        assert!(!data.join(ADDRESS_FILE).exists() && !is_in_use(&data));
         assert!(DataDirLock::try_lock(&data).expect("writable").is_some());
     }
 }

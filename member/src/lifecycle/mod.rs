@@ -10,6 +10,7 @@ mod mesh_setup;
 pub(crate) mod node_setup;
 pub(crate) mod panic_hook;
 pub(crate) mod port_check;
+pub(crate) mod pushed_settings;
 pub(crate) mod reload;
 mod running_member;
 pub(crate) mod signals;

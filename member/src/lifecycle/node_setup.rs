@@ -2,7 +2,8 @@
 
 use lineside_certs::Identity;
 use lineside_node::{
-    IsolationConfig, ModelControl, Node, NodeConfig, runtime::RuntimeLibrary, trial::TrialConfig,
+    ClusterModels, IsolationConfig, LoadCheck, ModelControl, Node, NodeConfig, SchemaTrial,
+    runtime::RuntimeLibrary, trial::TrialConfig,
 };
 
 use super::data_dir::state_directory;
@@ -20,6 +21,8 @@ pub(crate) fn start_node(
     config: &Config,
     identity: &Identity,
     found: RuntimeLibrary,
+    cluster: ClusterModels,
+    load_check: Option<LoadCheck>,
 ) -> Result<Node, MemberError> {
     tracing::debug!(library = %found.path.display(), origin = %found.origin, "ONNX Runtime found");
     if config.node.models.is_none() {
@@ -43,12 +46,18 @@ pub(crate) fn start_node(
         on_demand: config.node.on_demand,
         memory_max: (config.node.memory_max.0 != 0).then_some(config.node.memory_max.0),
         trial: config.node.trial.then(|| trial(&config.node)).transpose()?,
+        schema_trial: own_program()
+            .ok()
+            .map(|program| SchemaTrial { program, arguments: vec!["try-model".into()] }),
         isolation: own_program().ok().map(|program| IsolationConfig {
             program,
             arguments: vec!["run-model".into()],
             record: state_directory(config).join("runs"),
         }),
         cache: config.model_cache(),
+        cluster,
+        rollouts: Some(state_directory(config).join("rollouts.json")),
+        load_check,
     };
     Node::start(settings, identity.node()).or_fail(FailureKind::Failed, "cannot run models", "")
 }
@@ -75,7 +84,7 @@ pub fn trial(node: &config::Node) -> Result<TrialConfig, MemberError> {
         program,
         arguments: vec!["try-model".into()],
         time_max: node.trial_time_max,
-        memory_max: node.trial_memory_max.map_or_else(trial_memory, |size| size.0),
+        memory_max: node.trial_memory_max.map_or_else(usable_memory, |size| size.0),
     })
 }
 
@@ -85,9 +94,8 @@ fn own_program() -> std::io::Result<std::path::PathBuf> {
     if own.exists() { Ok(own) } else { std::env::current_exe() }
 }
 
-/// Three quarters of the machine's memory, so that a trial that takes all it can does not make the system end something
-/// else. Where the system does not tell, as much as any model of 2 GiB needs.
-fn trial_memory() -> u64 {
+/// Three quarters of the machine's memory, so that models that take all they can do not make the system end something else. Where the system does not tell, as much as any model of 2 GiB needs.
+pub(super) fn usable_memory() -> u64 {
     const UNKNOWN: u64 = 8 << 30;
     const LEAST: u64 = 1 << 30;
     let told = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();

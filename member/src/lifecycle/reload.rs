@@ -64,7 +64,11 @@ impl Reloader {
         if self.gateway.is_none() {
             // A gateway's settings are in force nowhere here, and a restart would not change that.
             for keys in [&mut live, &mut later] {
-                keys.retain(|key| !key.starts_with("gateway.") && !key.starts_with("jobs."));
+                keys.retain(|key| {
+                    let section = key.split('.').next().unwrap_or_default();
+                    // Any member can keep copies of the gateways' jobs.
+                    key.starts_with("jobs.engine") || !["gateway", "jobs", "brokers"].contains(&section)
+                });
             }
         }
         let mut next = Config::clone(&present);

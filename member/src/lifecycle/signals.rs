@@ -15,13 +15,29 @@ use tokio_util::sync::CancellationToken;
 use super::cordon::DrainSignal;
 use crate::error::{FailureKind, MemberError, OrFail as _};
 
+/// The order to read the settings again. Clones are the same one.
+#[derive(Clone, Debug)]
+pub struct ReloadSignal(watch::Sender<u64>);
+
+impl Default for ReloadSignal {
+    fn default() -> Self {
+        Self(watch::Sender::new(0))
+    }
+}
+
+impl ReloadSignal {
+    pub(crate) fn ring(&self) {
+        self.0.send_modify(|count| *count += 1);
+    }
+}
+
 /// Orders from a person, a supervisor or the process that started this one.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
     hangup: Signal,
     orphaned: CancellationToken,
-    /// Given by `member.drain`.
+    /// Given by `member.drain`, and by every other order here, so that no restart takes the place of an end.
     drain: DrainSignal,
     /// Whether the first order was that one. A supervisor's signal then is the first one that this process gets, and
     /// means what a first one always does.
@@ -29,12 +45,16 @@ pub(crate) struct Signals {
     /// Whether it was started on a terminal. When that goes, SIGHUP tells of it.
     on_terminal: bool,
     /// Counts the orders to read the settings again.
-    reloads: watch::Sender<u64>,
+    reloads: ReloadSignal,
 }
 
 impl Signals {
     /// Begins to listen for SIGINT, SIGTERM and `drain`, and with `parent` for the end of stdin.
-    pub(crate) fn listen(parent: bool, drain: DrainSignal) -> Result<Self, MemberError> {
+    pub(crate) fn listen(
+        parent: bool,
+        drain: DrainSignal,
+        reloads: ReloadSignal,
+    ) -> Result<Self, MemberError> {
         let listen = |kind| signal(kind).or_fail(FailureKind::Failed, "cannot listen for signals", "");
         let orphaned = CancellationToken::new();
         if parent {
@@ -55,22 +75,22 @@ impl Signals {
             drain,
             by_call: false,
             on_terminal: std::io::stdin().is_terminal(),
-            reloads: watch::Sender::new(0),
+            reloads,
         })
     }
 
     /// Rings when the settings are to be read again. Only while somebody waits for [`Signals::first`].
     pub(crate) fn reloads(&self) -> watch::Receiver<u64> {
-        self.reloads.subscribe()
+        self.reloads.0.subscribe()
     }
 
     /// Waits for the order to end; says whose it was.
     pub(crate) async fn first(&mut self) -> &'static str {
-        loop {
+        let who = loop {
             tokio::select! {
-                _ = self.interrupt.recv() => return "SIGINT",
-                _ = self.terminate.recv() => return "SIGTERM",
-                () = self.orphaned.cancelled() => return "the end of stdin",
+                _ = self.interrupt.recv() => break "SIGINT",
+                _ = self.terminate.recv() => break "SIGTERM",
+                () = self.orphaned.cancelled() => break "the end of stdin",
                 () = self.drain.received() => {
                     self.by_call = true;
                     return "member.drain";
@@ -78,18 +98,22 @@ impl Signals {
                 _ = self.hangup.recv() => {
                     // A terminal that was closed is none any more.
                     if self.on_terminal && !std::io::stdin().is_terminal() {
-                        return "the end of its terminal";
+                        break "the end of its terminal";
                     }
-                    self.reloads.send_modify(|count| *count += 1);
+                    self.reloads.ring();
                 }
             }
-        }
+        };
+        self.drain.send();
+        who
     }
 
     /// Waits for the order to end at once: the second signal, or one after the end of stdin.
     pub(crate) async fn second(&mut self) -> &'static str {
         if std::mem::take(&mut self.by_call) {
             let who = self.signal().await;
+            // Of a restart with new settings, it makes an end.
+            self.drain.send();
             tracing::info!(
                 order = who,
                 "leaving already, by member.drain; the same once more ends it at once"

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lineside_certs::Credentials;
+use lineside_certs::{Credentials, Identity};
 use lineside_node::{
     Node,
     runtime::{self, RuntimeLibrary},
@@ -17,6 +17,7 @@ use super::{
     cordon::OperatorRpc,
     data_dir::{self, DataDirLock},
     discovery_setup, mesh_setup, node_setup, port_check,
+    pushed_settings::SettingsRpc,
     reload::Reloader,
     running_member::RunningMember,
     started::Started,
@@ -42,6 +43,7 @@ use crate::{
         routing_policy::RoutingPolicy,
         setup::{BoundGateway, GatewayRpcParts, ShardParts, bind_gateway},
     },
+    models::{self, Catalog, PieceServer, SharingProblem, follow_trust, only_signed},
     rpc::service::MemberService,
 };
 
@@ -70,6 +72,19 @@ pub(crate) async fn start(
     Ok(running)
 }
 
+/// What this member has of the cluster's models. Without it, it serves what lies in its own repository.
+fn open_catalog(config: &Config, identity: &Identity) -> Option<Catalog> {
+    // What is loaded on demand makes room for itself.
+    let memory = if config.node.on_demand { 0 } else { node_setup::usable_memory() };
+    match Catalog::open(config, identity.node(), memory) {
+        Ok(catalog) => Some(catalog),
+        Err(error) => {
+            tracing::warn!(%error, "the directory for copied models cannot be used: no models are shared");
+            None
+        }
+    }
+}
+
 /// Makes the parts of a member, each after those that it needs, and takes part in the cluster.
 ///
 /// Not async: what comes in on a socket is looked at when this has returned, so no peer is served half-made.
@@ -82,6 +97,9 @@ fn assemble(
     library: Option<RuntimeLibrary>,
     bootstrap: Bootstrap,
 ) -> Result<(RunningMember, Started), MemberError> {
+    // Before anything is written that a first start leaves behind.
+    let shares = roles.node && models::shares(config);
+
     // Who this member is.
     let token = bootstrap.first_token();
     let Bootstrap { identity, origin, clock, authority, problem, seeds } = bootstrap;
@@ -94,14 +112,30 @@ fn assemble(
     let local = LocalMember::new(identity.cluster(), state);
 
     // What it answers.
-    let node = library.map(|library| node_setup::start_node(config, &identity, library)).transpose()?;
+    let catalog = shares.then(|| open_catalog(config, &identity)).flatten();
+    let copies = catalog.as_ref().map(Catalog::at_start).unwrap_or_default();
+    let check = config.node.signed_only.then(|| only_signed(credentials.clone()));
+    let node = library
+        .map(|library| node_setup::start_node(config, &identity, library, copies, check.clone()))
+        .transpose()?;
+    let pieces = node.clone().filter(|_| catalog.is_some());
+    let pieces = pieces.map(|node| PieceServer::new(node, config.node.share_rate.0));
     let (operators, orders) = OperatorRpc::new(options.drain.clone());
+    let pushed = SettingsRpc::new(
+        options.config_source.clone(),
+        config,
+        roles.gateway,
+        options.reload.clone(),
+        options.drain.clone(),
+    );
     let service = Arc::new(MemberService::new(
         Arc::clone(&local),
         node.as_ref().map(Node::service),
         credentials.clone(),
         ca.clone(),
         operators,
+        pushed.clone(),
+        pieces.as_ref().map(|(server, _)| Arc::clone(server)),
     ));
 
     // Its sockets.
@@ -118,7 +152,7 @@ fn assemble(
     };
     let mut gateway = roles.gateway.then(|| bind_gateway(config, roles, shard)).transpose()?;
     if let Some(gateway) = &gateway {
-        jobs::open(config, identity.node(), &gateway.shared);
+        jobs::open(config, (identity.cluster(), identity.node()), &gateway.shared);
     }
     let (http, grpc) = gateway.as_ref().map_or((None, None), BoundGateway::addresses);
     let address = mesh_setup::announced_address(config, &mesh);
@@ -141,6 +175,9 @@ fn assemble(
     let (settings, _) = watch::channel(Arc::new(config.clone()));
     let shared = gateway.as_ref().map(|gateway| Arc::clone(&gateway.shared));
     let mut background = JoinSet::new();
+    if let Some(check) = check {
+        background.spawn(follow_trust(check, credentials.clone()));
+    }
     if let Some(gateway) = &mut gateway {
         let parts = manager::Parts {
             credentials,
@@ -195,8 +232,14 @@ fn assemble(
     };
     running.follow_cluster(skews);
     running.follow_trust(config, metrics, refusals);
-    running.report(config, problem, http, addresses.clone());
+    let sharing = SharingProblem::default();
+    if let (Some(catalog), Some(pieces)) = (catalog, pieces) {
+        running.share_models(catalog, pieces, Arc::clone(&sharing));
+    }
+    running.copy_jobs();
+    running.report(config, (problem, sharing), http, addresses.clone());
     running.take_orders(config, orders, reloader, reloads);
+    running.background.spawn(pushed.watch_trial());
     let started = Started {
         cluster: identity.cluster(),
         origin,
@@ -204,6 +247,7 @@ fn assemble(
         state: MemberState::clone(&running.local.state()),
         addresses,
         node: running.node.clone(),
+        login: running.shared.as_ref().map(|shared| shared.make_login()),
     };
     Ok((running, started))
 }

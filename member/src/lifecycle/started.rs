@@ -1,6 +1,6 @@
 //! A member that takes part: told in the log, and to whoever greets the person at the terminal.
 
-use lineside_certs::Token;
+use lineside_certs::{Token, WholeApiKey};
 use lineside_node::Node;
 use lineside_wire::{ClusterId, MemberState};
 
@@ -24,6 +24,8 @@ pub struct Started {
     pub addresses: AddressFile,
     /// Its models, where it runs some.
     pub node: Option<Node>,
+    /// The login for a browser on this machine, where it has a gateway.
+    pub login: Option<WholeApiKey>,
 }
 
 impl Started {

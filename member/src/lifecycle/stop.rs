@@ -1,10 +1,10 @@
 //! Ends a member: no new work, what runs is finished, the cluster hears a goodbye, sockets close.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
-use super::{running_member::RunningMember, signals::Signals};
+use super::{cordon::DrainSignal, running_member::RunningMember, signals::Signals};
 use crate::error::{FailureKind, MemberError};
 
 /// Beyond the time for what runs: notice, goodbye by gossip and mDNS, the end of connections. Told to a supervisor, which
@@ -14,6 +14,10 @@ const GOODBYE_WITHIN: Duration = Duration::from_secs(10);
 /// Between "I am leaving" and the last look at what runs: calls that were on their way have arrived by then.
 const UNDER_WAY: Duration = Duration::from_millis(300);
 
+/// For the server that keeps copies of jobs, to hand over its lead: otherwise the others need seconds to elect another one.
+/// It is killed with the process.
+const SERVER_WITHIN: Duration = Duration::from_secs(3);
+
 /// How a member ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shutdown {
@@ -21,6 +25,8 @@ pub enum Shutdown {
     Graceful,
     /// A second order ended it at once: calls that ran here are lost.
     Forced,
+    /// What ran was finished, and the process is to start again.
+    Restart,
 }
 
 /// Why a member ends.
@@ -31,26 +37,40 @@ pub(crate) enum StopReason {
     Broken(String),
 }
 
-/// Ends the member in order; a second order ends it at once.
+/// Ends the member in order; a second order ends it at once. `order` says whether it starts again, until it has left.
 pub(crate) async fn stop(
     running: RunningMember,
     why: StopReason,
     mut signals: Signals,
+    order: &DrainSignal,
 ) -> Result<Shutdown, MemberError> {
     match &why {
         StopReason::Ordered(who) => {
             tracing::info!(order = who, "leaving: what runs is finished, nothing new is taken");
         }
-        StopReason::Broken(reason) => tracing::error!(reason, "this member cannot go on"),
+        StopReason::Broken(reason) => {
+            tracing::error!(reason, "this member cannot go on");
+            order.send();
+        }
     }
+    let systemd = Arc::clone(&running.systemd);
+    let within = running.settings.borrow().member.drain_within + GOODBYE_WITHIN;
+    // Only of an end for good, which a restart can still become: a service that says so is ended by systemd.
+    let tell_end = async {
+        order.ended().await;
+        systemd.stopping(within);
+        std::future::pending::<()>().await;
+    };
     tokio::select! {
         () = leave(running) => {}
+        () = tell_end => {}
         who = signals.second() => {
             tracing::warn!(order = who, "stopped at once: calls that ran here are lost, and repeated elsewhere");
             return Ok(Shutdown::Forced);
         }
     }
     match why {
+        StopReason::Ordered(_) if order.is_restart() => Ok(Shutdown::Restart),
         StopReason::Ordered(_) => Ok(Shutdown::Graceful),
         StopReason::Broken(reason) => Err(MemberError::new(
             FailureKind::Failed,
@@ -64,7 +84,6 @@ pub(crate) async fn stop(
 /// A gateway finishes first: until then its own node works for it, while gossip already sends other gateways elsewhere.
 async fn leave(mut running: RunningMember) {
     let within = running.settings.borrow().member.drain_within;
-    running.systemd.stopping(within + GOODBYE_WITHIN);
     if let Some(state) = running.local.change(|state| state.draining = true) {
         running.discovery.own(state);
     }
@@ -86,6 +105,10 @@ async fn leave(mut running: RunningMember) {
     };
     if !matches!(timeout(within, finished).await, Ok(true)) {
         tracing::warn!(?within, "not everything that ran was finished in time");
+    }
+    let closed = timeout(SERVER_WITHIN, running.service.engine.close()).await;
+    if closed.is_err() {
+        tracing::debug!("the server for copies of jobs did not end in time");
     }
     running.background.abort_all();
     running.discovery.leave().await;

@@ -9,11 +9,13 @@
 //! it calls nodes only, and those answer or refuse. What a gateway asks of all nodes at once it never takes from a member:
 //! a gateway by itself may be among those that are asked.
 //!
-//! What begins with `jobs.` is the gateway's for every caller: jobs are kept there.
+//! What begins with `jobs.` is the gateway's for every caller: jobs are kept there. So is `gateway.activity`.
+//! `jobs.engine.connect` alone is the member's, which may keep copies of jobs without a gateway.
 //!
-//! `ping`, `member.state`, `trust.get`, `log` and `cluster.watch` are the member's for every caller; `certs.renew` and
+//! `ping`, `member.state`, `trust.get`, `log`, `cluster.watch`, `models.rollout` and the methods by which models are copied are
+//! the member's for every caller; `certs.renew` and
 //! `certs.web` are the authority's, on members that have its key; `member.drain`, `member.cordon` and `member.undrain` are
-//! operators' orders (`cordon`). They are never forwarded.
+//! operators' orders (`cordon`), and so is `member.settings` (`pushed_settings`). They are never forwarded.
 
 use std::sync::{Arc, OnceLock};
 
@@ -31,7 +33,9 @@ use super::cluster_watch;
 use crate::{
     authority::ca_worker::CaHandle,
     cluster::{local_member::LocalMember, state::ClusterState},
-    lifecycle::cordon::OperatorRpc,
+    engine::LocalServer,
+    lifecycle::{cordon::OperatorRpc, pushed_settings::SettingsRpc},
+    models::PieceServer,
 };
 
 /// Methods about jobs begin so.
@@ -48,6 +52,11 @@ pub(crate) struct MemberService {
     /// The authority's, where its key is here.
     pub(crate) ca: Option<CaHandle>,
     pub(crate) operators: OperatorRpc,
+    pub(crate) settings: SettingsRpc,
+    /// Gives models to other members, where this one shares them.
+    pub(crate) pieces: Option<Arc<PieceServer>>,
+    /// Keeps copies of jobs, where the settings say so.
+    pub(crate) engine: Arc<LocalServer>,
     /// Set once there is the listening mesh, over which the gateway calls nodes.
     pub(crate) gateway: OnceLock<GatewayRpc>,
     /// Set once discovery runs; the listening mesh exists a moment before.
@@ -71,16 +80,38 @@ impl Service for MemberService {
                 let local = self.local.state();
                 self.operators.serve(call, &local)
             }
+            method::MEMBER_SETTINGS => {
+                let local = self.local.state();
+                self.settings.serve(call, &local)
+            }
             method::CLUSTER_WATCH => match self.cluster_state.get() {
                 Some(cluster_state) => cluster_watch::serve(call, Arc::clone(cluster_state)),
                 None => refuse(call, &starting()),
             },
+            method::MODELS_MANIFEST
+            | method::MODELS_PIECES
+            | method::MODELS_PIECE
+            | method::MODELS_OFFER
+            | method::MODELS_PUT
+            | method::MODELS_REMOVE => match &self.pieces {
+                Some(pieces) => pieces.serve(call),
+                None => {
+                    let text = "this member does not share its models (node.share); ask another one";
+                    refuse(call, &Fault::new(FaultCode::ModelNotFound, text))
+                }
+            },
+            method::JOBS_ENGINE_CONNECT => self.engine.serve(call),
             name if name.starts_with(JOBS) => match self.gateway.get() {
                 Some(gateway) => self.by_gateway(gateway, call),
                 None => {
                     let text = "this member has no gateway, which keeps jobs: ask one that has";
                     refuse(call, &Fault::new(FaultCode::Unreachable, text))
                 }
+            },
+            method::MODELS_ROLLOUT => self.by_own_node(call),
+            method::GATEWAY_ACTIVITY => match self.gateway.get() {
+                Some(gateway) => self.by_gateway(gateway, call),
+                None => refuse(call, &Fault::new(FaultCode::MethodNotFound, "this member has no gateway")),
             },
             method::MODELS_LOAD | method::MODELS_UNLOAD | method::MODELS_STATISTICS
                 if call.peer.role.is_member() =>
@@ -110,10 +141,24 @@ impl MemberService {
         credentials: Credentials,
         ca: Option<CaHandle>,
         operators: OperatorRpc,
+        settings: SettingsRpc,
+        pieces: Option<Arc<PieceServer>>,
     ) -> Self {
         let gateway = OnceLock::new();
         let cluster_state = OnceLock::new();
-        Self { local, node, credentials, ca, operators, gateway, cluster_state, calls: TaskTracker::new() }
+        Self {
+            local,
+            node,
+            credentials,
+            ca,
+            operators,
+            settings,
+            pieces,
+            engine: Arc::default(),
+            gateway,
+            cluster_state,
+            calls: TaskTracker::new(),
+        }
     }
 
     fn trust(&self, call: Incoming) -> Served {

@@ -22,14 +22,15 @@ use std::{
     },
 };
 
+use half::slice::HalfFloatSliceExt as _;
 use ort::{
     session::{NoSelectedOutputs, RunOptions, SessionOutputs, builder::SessionBuilder},
     value::{TensorElementType, ValueType},
 };
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::{OnnxRuntime, OpenError, RunError, Stopper, explain::explain, guarded};
-use graph::Graph;
+use graph::{Graph, Rewritten};
 
 /// A language model that is ready to run. One thread has it.
 pub(crate) trait Decoder: Send {
@@ -184,8 +185,8 @@ impl OnnxRuntime {
             OpenError::Refused(format!("{} cannot be read: {error}", spec.graph.display()))
         };
         let bytes = fs::read(&spec.graph).map_err(unreadable)?;
-        let mut graph =
-            graph::look(&bytes).ok_or_else(|| OpenError::NotAModel("no graph in it".to_owned()))?;
+        let mut graph = graph::look(&bytes, &spec.names.logits)
+            .ok_or_else(|| OpenError::NotAModel("no graph in it".to_owned()))?;
         drop(bytes);
         let mut findings = Vec::new();
         let session = self.decoder_session(spec, &mut graph, &mut findings).map_err(explain)?;
@@ -227,27 +228,41 @@ impl OnnxRuntime {
             // Without these instructions, products of 8-bit numbers overflow in 16 bits, and the text is garbage.
             builder = builder.with_config_entry("session.x64quantprecision", "1")?;
         }
-        let Some(mended) = graph.mended.take() else { return builder.commit_from_file(&spec.graph) };
-        findings.push(format!(
-            "{} of its quantised products had no accuracy_level, which makes them several times slower: they run with 4",
-            mended.nodes
-        ));
+        let Some(Rewritten { bytes, slow_products }) = graph.rewritten.take() else {
+            return builder.commit_from_file(&spec.graph);
+        };
+        if slow_products > 0 {
+            findings.push(format!(
+                "{slow_products} of its quantised products had no accuracy_level, which makes them several times slower: \
+                 they run with 4"
+            ));
+        }
         let folder = spec.graph.parent().unwrap_or(Path::new("."));
-        builder
-            .with_config_entry(
-                "session.model_external_initializers_file_folder_path",
-                folder.to_string_lossy(),
-            )?
-            .commit_from_memory(&mended.bytes)
+        let mut builder = builder.with_config_entry(
+            "session.model_external_initializers_file_folder_path",
+            folder.to_string_lossy(),
+        )?;
+        match builder.commit_from_memory(&bytes) {
+            // Where files are links, as in the cache of Hugging Face's client, the weights are found from the file only.
+            Err(error) if slow_products == 0 => {
+                debug!(%error, graph = %spec.graph.display(), "all positions of a prompt are scored");
+                builder.commit_from_file(&spec.graph)
+            }
+            outcome => outcome,
+        }
     }
 
     fn decoder_builder(&self, spec: &DecoderSpec) -> ort::Result<SessionBuilder> {
         Ok(ort::session::Session::builder(&self.environment)?
             .with_intra_threads(spec.threads.max(1))?
             .with_inter_threads(1)?
-            // Threads that spin between two tokens take the cores from the other models.
-            .with_intra_op_spinning(false)?
-            .with_inter_op_spinning(false)?)
+            // A token is hundreds of short products. With threads that sleep between two of them it takes a tenth longer.
+            // Between two tokens they sleep, and leave the cores to the other models.
+            .with_intra_op_spinning(spec.threads > 1)?
+            .with_config_entry("session.force_spinning_stop", "1")?
+            .with_inter_op_spinning(false)?
+            // It keeps a plan of the memory for each length that a text ever had, and no length comes twice in a row.
+            .with_memory_pattern(false)?)
     }
 }
 
@@ -336,20 +351,23 @@ fn cache_tensor(
 fn logits(outputs: &SessionOutputs<'_>, name: &str) -> Result<Logits, RunError> {
     let value = outputs.get(name).ok_or_else(|| RunError::Failed(format!("no {name} came")))?;
     if let Ok((shape, values)) = value.try_extract_tensor::<f32>() {
-        return last_positions(shape, values, |value| value);
+        return last_positions(shape, values, <[f32]>::to_vec);
     }
     let (shape, values) = value.try_extract_tensor::<half::f16>()?;
-    last_positions(shape, values, half::f16::to_f32)
+    last_positions(shape, values, |row| row.to_f32_vec())
 }
 
-fn last_positions<T: Copy>(shape: &[i64], values: &[T], number: fn(T) -> f32) -> Result<Logits, RunError> {
+fn last_positions<T>(shape: &[i64], values: &[T], numbers: fn(&[T]) -> Vec<f32>) -> Result<Logits, RunError> {
     let dims: Vec<usize> = shape.iter().filter_map(|dim| usize::try_from(*dim).ok()).collect();
     let [_, positions, vocabulary] = dims[..] else {
         return Err(RunError::Failed(format!("the logits have the shape {shape:?}")));
     };
+    if positions == 1 {
+        return Ok(Logits { values: numbers(values), vocabulary });
+    }
     let rows = values.chunks_exact((positions * vocabulary).max(1));
-    let last = rows.flat_map(|row| &row[row.len() - vocabulary..]);
-    Ok(Logits { values: last.map(|value| number(*value)).collect(), vocabulary })
+    let last = rows.flat_map(|row| numbers(&row[row.len() - vocabulary..]));
+    Ok(Logits { values: last.collect(), vocabulary })
 }
 
 /// Stops runs: they look at the same flag of ONNX Runtime's, between two operators.

@@ -188,6 +188,19 @@ fn found(home: &Path, key: &str) -> io::Result<Vec<PathBuf>> {
     Ok(paths.into_iter().filter(is_of_key).collect())
 }
 
+/// Throws away what is kept of the model with this hash: optimised models, and what a trial has found.
+pub(crate) fn forget(home: &Path, sha256: &str) {
+    for directory in [home.to_owned(), home.join(crate::trial::FINDINGS)] {
+        let there = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        for path in there.filter(|path| file_name(path).starts_with(sha256)) {
+            let gone = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+            if let Err(error) = gone {
+                warn!(?path, %error, "what is kept of a model that was exchanged cannot be removed: delete it");
+            }
+        }
+    }
+}
+
 fn discard_the_oldest(home: &Path) -> io::Result<()> {
     let mut directories: Vec<(SystemTime, PathBuf)> = Vec::new();
     for entry in fs::read_dir(home)? {

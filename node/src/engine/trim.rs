@@ -99,7 +99,7 @@ pub(super) fn read(message: &[u8], at: &mut usize) -> Option<u64> {
     None
 }
 
-pub(super) fn varint(mut value: u64) -> Vec<u8> {
+pub(crate) fn varint(mut value: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     while value >= 0x80 {
         bytes.push(value.to_le_bytes()[0] | 0x80);

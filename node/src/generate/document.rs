@@ -1,15 +1,45 @@
-//! A prompt as clients send it: a JSON object with a text or tokens, or with messages as OpenAI's clients write them.
+//! A prompt as clients send it: a JSON object with a text or tokens, or with messages as OpenAI's clients write them, and
+//! what the answer is to be.
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::request::{ChatMessage, Prompt};
+use super::{
+    constraint::ResponseFormat,
+    request::{ChatMessage, Prompt, TemplateOptions},
+    tools::{ToolChoice, name_results},
+};
+
+/// What a document says.
+#[derive(Debug)]
+pub(super) struct Document {
+    pub(super) prompt: Prompt,
+    pub(super) response_format: ResponseFormat,
+    pub(super) tool_choice: ToolChoice,
+}
 
 #[derive(Deserialize)]
-struct Document {
+struct Fields {
     prompt: Option<Given>,
     messages: Option<Vec<Message>>,
     tools: Option<Box<RawValue>>,
+    tool_choice: Option<Box<RawValue>>,
+    response_format: Option<Format>,
+    chat_template_kwargs: Option<TemplateOptions>,
+}
+
+#[derive(Deserialize)]
+struct Format {
+    #[serde(rename = "type")]
+    kind: String,
+    json_schema: Option<NamedSchema>,
+    /// As llama.cpp's clients say it, with `json_object`.
+    schema: Option<Box<RawValue>>,
+}
+
+#[derive(Deserialize)]
+struct NamedSchema {
+    schema: Option<Box<RawValue>>,
 }
 
 #[derive(Deserialize)]
@@ -26,6 +56,8 @@ struct Message {
     name: Option<String>,
     tool_calls: Option<Box<RawValue>>,
     tool_call_id: Option<String>,
+    /// As Ollama's clients name the tool of a result.
+    tool_name: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -42,23 +74,49 @@ struct Part {
 
 /// # Errors
 /// What is wrong with it, for the caller.
-pub(super) fn read(document: &[u8]) -> Result<Prompt, String> {
-    let document: Document = serde_json::from_slice(document).map_err(|error| error.to_string())?;
-    match (document.prompt, document.messages) {
-        (Some(Given::Text(prompt)), None) => Ok(Prompt::Text(prompt)),
-        (Some(Given::Tokens(tokens)), None) => Ok(Prompt::Tokens(tokens)),
+pub(super) fn read(document: &[u8]) -> Result<Document, String> {
+    let fields: Fields = serde_json::from_slice(document).map_err(|error| error.to_string())?;
+    let prompt = match (fields.prompt, fields.messages) {
+        (Some(Given::Text(prompt)), None) => Prompt::Text(prompt),
+        (Some(Given::Tokens(tokens)), None) => Prompt::Tokens(tokens),
         (None, Some(messages)) => {
-            let messages = messages.into_iter().map(Message::read).collect::<Result<_, _>>()?;
-            Ok(Prompt::Chat { messages, tools: document.tools })
+            let mut messages = messages.into_iter().map(Message::read).collect::<Result<Vec<_>, _>>()?;
+            name_results(&mut messages);
+            let template_options = fields.chat_template_kwargs.unwrap_or_default();
+            Prompt::Chat { messages, tools: fields.tools, template_options }
         }
-        (Some(_), Some(_)) => Err("it has a prompt and messages: one of them is answered".to_owned()),
-        (None, None) => Err("it has neither a prompt nor messages".to_owned()),
+        (Some(_), Some(_)) => return Err("it has a prompt and messages: one of them is answered".to_owned()),
+        (None, None) => return Err("it has neither a prompt nor messages".to_owned()),
+    };
+    Ok(Document {
+        prompt,
+        response_format: fields.response_format.map_or(Ok(ResponseFormat::Text), Format::read)?,
+        tool_choice: fields.tool_choice.as_deref().map(ToolChoice::read).transpose()?.unwrap_or_default(),
+    })
+}
+
+impl Format {
+    fn read(self) -> Result<ResponseFormat, String> {
+        match (self.kind.as_str(), self.json_schema.and_then(|named| named.schema).or(self.schema)) {
+            ("text", _) => Ok(ResponseFormat::Text),
+            ("json_object" | "json_schema", Some(schema)) => Ok(ResponseFormat::Schema(schema)),
+            ("json_object", None) => Ok(ResponseFormat::Json),
+            ("json_schema", None) => {
+                Err("response_format has no schema: it stands in json_schema.schema".to_owned())
+            }
+            (kind, _) => {
+                let kind: String = kind.chars().take(64).collect();
+                Err(format!(
+                    "response_format {kind:?} is not served: it must be text, json_object or json_schema"
+                ))
+            }
+        }
     }
 }
 
 impl Message {
     fn read(self) -> Result<ChatMessage, String> {
-        let Self { role, content, name, tool_calls, tool_call_id } = self;
+        let Self { role, content, name, tool_calls, tool_call_id, tool_name } = self;
         let content = match content {
             // A message that only calls tools has none.
             None => String::new(),
@@ -68,7 +126,7 @@ impl Message {
                 texts.ok_or("a part of a message is no text, and this model reads nothing else")?.concat()
             }
         };
-        Ok(ChatMessage { role, content, name, tool_calls, tool_call_id })
+        Ok(ChatMessage { role, content, name: name.or(tool_name), tool_calls, tool_call_id })
     }
 }
 
@@ -78,7 +136,7 @@ mod tests {
 
     fn messages(document: &str) -> Vec<(String, String)> {
         match read(document.as_bytes()) {
-            Ok(Prompt::Chat { messages, .. }) => {
+            Ok(Document { prompt: Prompt::Chat { messages, .. }, .. }) => {
                 messages.into_iter().map(|message| (message.role, message.content)).collect()
             }
             other => panic!("{other:?}"),
@@ -102,5 +160,12 @@ mod tests {
         let image = r#"{"messages": [{"role": "user", "content": [{"type": "image_url"}]}]}"#;
         assert!(refused(image).contains("no text"));
         assert!(refused("[").contains("EOF"));
+        for (more, words) in [
+            (r#""response_format": {"type": "grammar"}"#, "\"grammar\" is not served"),
+            (r#""response_format": {"type": "json_schema"}"#, "json_schema.schema"),
+            (r#""tool_choice": "sometimes""#, "tool_choice must be"),
+        ] {
+            assert!(refused(&format!(r#"{{"prompt": "x", {more}}}"#)).contains(words), "{more}");
+        }
     }
 }

@@ -22,7 +22,7 @@ use super::{
     template::{ChatTemplate, Marks},
     tokens::TextTokenizer,
 };
-use crate::engine::TensorNames;
+use crate::{digest::Sha256, engine::TensorNames};
 
 /// Largest file of settings, in bytes: those with thousands of added tokens have two million.
 const CONFIG_BYTES_MAX: u64 = 16 << 20;
@@ -70,6 +70,8 @@ pub(crate) struct TextFolder {
     pub(crate) tokenizer: TextTokenizer,
     /// `None` where it only goes on with texts.
     pub(crate) template: Option<ChatTemplate>,
+    /// The hash of all its files but the graph and its weights.
+    pub(crate) files: String,
 }
 
 /// What the two kinds say each in their own way.
@@ -118,8 +120,29 @@ impl TextFolder {
         let end = marks.eos.as_deref().and_then(|mark| tokenizer.token(mark));
         end_tokens.extend(end.filter(|end| !end_tokens.contains(end)));
         let template = template(folder, config, marks)?;
-        Ok(Self { graph, names, context, end_tokens, sampling, tokenizer, template })
+        Ok(Self {
+            graph,
+            names,
+            context,
+            end_tokens,
+            sampling,
+            tokenizer,
+            template,
+            files: files_hash(folder),
+        })
     }
+}
+
+/// The hash of the small files that decide what a text becomes.
+fn files_hash(folder: &Path) -> String {
+    let mut hash = Sha256::new();
+    for name in [GENAI, CONFIG, GENERATION, TOKENIZER, TOKENIZER_CONFIG, TEMPLATE] {
+        // One that is not there, or too large to be read, decides nothing.
+        let file = bytes(&folder.join(name), TOKENIZER_BYTES_MAX).unwrap_or_default();
+        hash.update(&(file.len() as u64).to_le_bytes());
+        hash.update(&file);
+    }
+    hash.finish()
 }
 
 fn template(
@@ -200,16 +223,18 @@ struct Search {
     temperature: Option<f32>,
     top_k: Option<u32>,
     top_p: Option<f32>,
+    min_p: Option<f32>,
     repetition_penalty: Option<f32>,
 }
 
 impl Search {
     fn sampling(self) -> Sampling {
-        let Self { do_sample, temperature, top_k, top_p, repetition_penalty } = self;
+        let Self { do_sample, temperature, top_k, top_p, min_p, repetition_penalty } = self;
         Sampling {
             temperature: if do_sample { temperature.unwrap_or(1.0) } else { 0.0 },
             top_k: top_k.unwrap_or_default(),
             top_p: top_p.unwrap_or(1.0),
+            min_p: min_p.unwrap_or_default(),
             repetition_penalty: repetition_penalty.unwrap_or(1.0),
         }
     }

@@ -4,7 +4,7 @@ use std::{num::NonZeroUsize, path::Path, thread};
 
 use lineside_wire::{Datatype, EngineInfo, TensorSpec, TextModel};
 
-use super::{Generator, GeneratorConfig, GeneratorInfo};
+use super::{Generator, GeneratorConfig, GeneratorInfo, SchemaTrial};
 use crate::{
     batcher::Rules,
     engine::{Options, Signature},
@@ -17,7 +17,11 @@ use crate::{
 };
 
 /// What a model's settings say of how it writes.
-pub(crate) fn config(library: &Path, settings: &Settings) -> GeneratorConfig {
+pub(crate) fn config(
+    library: &Path,
+    settings: &Settings,
+    schema_trial: Option<SchemaTrial>,
+) -> GeneratorConfig {
     let count = |number: u32| NonZeroUsize::new(number as usize);
     let settings = &settings.generate;
     let cores = thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
@@ -27,6 +31,7 @@ pub(crate) fn config(library: &Path, settings: &Settings) -> GeneratorConfig {
         threads: settings.threads.and_then(count).unwrap_or(cores),
         context_max: settings.tokens_max.and_then(count),
         cache_bytes_max: usize::try_from(settings.cache_bytes_max).unwrap_or(usize::MAX),
+        schema_trial,
     }
 }
 
@@ -49,15 +54,17 @@ impl ModelOpener {
         scanned: &ScannedModel,
         tried: &TrialResult,
     ) -> Result<ReadyVersion, String> {
-        let config = config(&self.library, &settings);
+        let config = config(&self.library, &settings, self.schema_trial.clone());
         let generator = Generator::open(folder, &config).map_err(|error| error.to_string())?;
-        let GeneratorInfo { context, rows, token_bytes, chats, findings } = generator.info();
+        let GeneratorInfo { context, rows, token_bytes, chats, calls_tools, findings, files: _ } =
+            generator.info();
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
         let info = EngineInfo {
             sha256: scanned.sha256.clone(),
             file_bytes: scanned.bytes,
             memory_bytes: tried.memory_bytes,
             provider: "cpu".to_owned(),
+            finding: scanned.gguf.as_ref().map(|gguf| format!("the model is {gguf}")).unwrap_or_default(),
             threads: count(config.threads.get()),
             versions: Some(policy::told(&settings.versions)),
             warnings: source.warnings().iter().chain(findings).cloned().collect(),
@@ -66,6 +73,8 @@ impl ModelOpener {
                 rows: count(*rows),
                 token_bytes: *token_bytes as u64,
                 chats: *chats,
+                keeps_schemas: true,
+                calls_tools: *calls_tools,
             }),
             ..EngineInfo::default()
         };

@@ -3,11 +3,15 @@
 use std::sync::Arc;
 
 use crossbeam_channel::{Receiver, Sender};
-use lineside_wire::Fault;
+use lineside_wire::{Fault, FaultCode};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    document, gone,
+    FinishReason,
+    answer_text::AnswerText,
+    constraint::{Calls, Constraint, Constraints, Grammar, ResponseFormat, grammar},
+    document::{self, Document},
+    gone,
     request::{
         Finished, GenerateRequest, GeneratedToken, Prompt, Usage, answer_tokens, check_prompt, invalid,
         sampling,
@@ -17,6 +21,7 @@ use super::{
     stop::StopTexts,
     template::ChatTemplate,
     tokens::{Detokenizer, TextTokenizer},
+    tools::{ToolCallParser, ToolChoice, offered},
     worker::{Answer, Order},
 };
 use crate::statistics::now_ms;
@@ -31,9 +36,34 @@ pub(super) struct Unread {
     pub(super) outcome: oneshot::Sender<Result<Finished, Fault>>,
 }
 
+/// What a request comes to once its prompt was looked at.
+enum Read {
+    ToWrite(Box<ToWrite>),
+    /// Nothing is left to be written.
+    Finished(Finished),
+}
+
+struct ToWrite {
+    wish: Wish,
+    sampler: Sampler,
+    constraint: Option<Constraint>,
+    text: AnswerText,
+    usage: Usage,
+    tokens_max: usize,
+}
+
+/// What decides which answers there can be.
+struct Rules {
+    /// A grammar, where it does not allow everything.
+    grammar: Option<Grammar>,
+    /// Where tools may be called, and the caller wants to know.
+    tool_calls: Option<ToolCallParser>,
+}
+
 pub(super) struct Reader {
     pub(super) tokenizer: Arc<TextTokenizer>,
     pub(super) template: Option<ChatTemplate>,
+    pub(super) constraints: Constraints,
     pub(super) sampling: Sampling,
     /// Most tokens of a prompt and its answer.
     pub(super) context: usize,
@@ -49,73 +79,154 @@ impl Reader {
             if outcome.is_closed() {
                 continue;
             }
-            let read = self.read(id, request, seed);
-            let (wish, sampler, stops) = match read {
-                Ok(read) => read,
-                Err(fault) => {
-                    drop(outcome.send(Err(fault)));
-                    continue;
+            match self.read(id, request, seed) {
+                Ok(Read::ToWrite(read)) => {
+                    let ToWrite { wish, sampler, constraint, text, usage, tokens_max } = *read;
+                    let answer = Answer { sampler, constraint, text, usage, tokens_max, tokens, outcome };
+                    if let Err(refused) = self.orders.send(Order { wish, answer }) {
+                        drop(refused.into_inner().answer.outcome.send(Err(gone())));
+                    }
                 }
-            };
-            let answer = Answer {
-                sampler,
-                stops,
-                letters: Detokenizer::default(),
-                usage: Usage { prompt_tokens: wish.prompt.len(), ..Usage::default() },
-                tokens_max: wish.answer_max,
-                tokens,
-                outcome,
-            };
-            if let Err(refused) = self.orders.send(Order { wish, answer }) {
-                drop(refused.into_inner().answer.outcome.send(Err(gone())));
+                Ok(Read::Finished(finished)) => drop(outcome.send(Ok(finished))),
+                Err(fault) => drop(outcome.send(Err(fault))),
             }
         }
     }
 
-    fn read(
-        &self,
-        id: u64,
-        request: GenerateRequest,
-        seed: u64,
-    ) -> Result<(Wish, Sampler, StopTexts), Fault> {
-        let GenerateRequest { prompt, max_tokens, stop, sampling: options, logprobs, caller, priority } =
-            request;
+    fn read(&self, id: u64, request: GenerateRequest, seed: u64) -> Result<Read, Fault> {
+        let GenerateRequest {
+            prompt,
+            max_tokens,
+            stop,
+            sampling: options,
+            logprobs,
+            caller,
+            priority,
+            asked_at,
+            response_format,
+            tool_choice,
+            tells_tool_calls,
+            begun,
+        } = request;
         let chosen = sampling(options, self.sampling)?;
-        let prompt = self.tokens_of(prompt)?;
-        let answer_max = answer_tokens(prompt.len(), max_tokens, self.context)?;
-        let sampler = Sampler::new(chosen, options.seed.unwrap_or(seed), logprobs, &prompt);
-        Ok((Wish { id, prompt, answer_max, caller, priority }, sampler, StopTexts::new(stop)))
+        let asked_at = asked_at.unwrap_or_else(|| now_ms() / 1000);
+        let mut document = match prompt {
+            Prompt::Document(document) => document::read(&document).map_err(|error| unreadable(&error))?,
+            prompt => Document { prompt, response_format, tool_choice },
+        };
+        check_prompt(&document.prompt)?;
+        let Rules { grammar, tool_calls } = self.rules(&mut document, tells_tool_calls)?;
+        // An answer to messages is a text of its own.
+        let goes_on = !matches!(document.prompt, Prompt::Chat { .. });
+        let mut prompt = self.tokens_of(document.prompt, asked_at)?;
+        let last = prompt.last().filter(|_| goes_on);
+        let letters = last.map(|last| Detokenizer::behind(*last, &self.tokenizer)).unwrap_or_default();
+        // Another node may have room for what was begun elsewhere.
+        let is_begun = !begun.tokens.is_empty();
+        let no_room = |fault: Fault| {
+            if is_begun { Fault::new(FaultCode::ModelUnavailable, fault.message) } else { fault }
+        };
+        let tokens_max = answer_tokens(prompt.len(), max_tokens, self.context).map_err(no_room)?;
+        self.check_tokens(&begun.tokens)?;
+        let answer_max = tokens_max
+            .checked_sub(begun.tokens.len())
+            .ok_or_else(|| no_room(invalid("the text has more tokens already than were asked for")))?;
+        let usage =
+            Usage { prompt_tokens: prompt.len(), completion_tokens: begun.tokens.len(), ..Usage::default() };
+        let constraint =
+            grammar.map(|grammar| self.constraints.compile(grammar, &begun.tokens)).transpose()?;
+        let (mut text, is_over) =
+            AnswerText::begun(letters, StopTexts::new(stop), tool_calls, &begun, &self.tokenizer);
+        let is_over = is_over || constraint.as_ref().is_some_and(Constraint::is_complete);
+        // The other node had written all of it, and its last word was lost.
+        if is_over || answer_max == 0 {
+            let reason = if is_over { FinishReason::Stop } else { FinishReason::Length };
+            return Ok(Read::Finished(text.finish(reason, usage, &self.tokenizer)));
+        }
+        let sampler = Sampler::new(chosen, options.seed.unwrap_or(seed), logprobs, &prompt, &begun.tokens);
+        prompt.extend(begun.tokens);
+        let wish = Wish { id, prompt, answer_max, caller, priority };
+        Ok(Read::ToWrite(Box::new(ToWrite { wish, sampler, constraint, text, usage, tokens_max })))
     }
 
-    fn tokens_of(&self, prompt: Prompt) -> Result<Vec<u32>, Fault> {
-        let unreadable = |error| invalid(format!("the prompt cannot be read: {error}"));
+    /// What the answer may be. Takes the tools out of a prompt that are not to be called.
+    fn rules(&self, document: &mut Document, tells_tool_calls: bool) -> Result<Rules, Fault> {
+        let Document { prompt, response_format, tool_choice } = document;
+        let tools = match prompt {
+            Prompt::Chat { tools, .. } => tools,
+            Prompt::Text(_) | Prompt::Tokens(_) | Prompt::Document(_) => &mut None,
+        };
+        if *tool_choice == ToolChoice::None {
+            *tools = None;
+        }
+        let tools = tools.as_deref().map(offered).unwrap_or_default();
+        if !tools.is_empty() && self.template.as_ref().is_some_and(|template| !template.takes_tools()) {
+            return Err(invalid("this model calls no tools: its chat template has no place for them"));
+        }
+        let syntax = self.template.as_ref().and_then(ChatTemplate::tool_syntax);
+        let (wanted, format): (Vec<_>, _) = match tool_choice {
+            ToolChoice::Required => (tools.iter().collect(), &ResponseFormat::Text),
+            ToolChoice::Named(name) => {
+                (tools.iter().filter(|tool| tool.name == *name).collect(), &ResponseFormat::Text)
+            }
+            // An answer in a format, or calls.
+            ToolChoice::Auto if syntax.is_some() && !matches!(response_format, ResponseFormat::Text) => {
+                (tools.iter().collect(), &*response_format)
+            }
+            ToolChoice::Auto | ToolChoice::None => (Vec::new(), &*response_format),
+        };
+        if matches!(tool_choice, ToolChoice::Required | ToolChoice::Named(_)) {
+            if wanted.is_empty() {
+                return Err(invalid("tool_choice asks for a tool that is not among the request's tools"));
+            }
+            if syntax.is_none() {
+                return Err(invalid(
+                    "this model calls no tools: its chat template shows no known way to write a call",
+                ));
+            }
+        }
+        let marks = syntax.map(|syntax| syntax.mark_tokens(&self.tokenizer)).unwrap_or_default();
+        let calls = syntax.filter(|_| !wanted.is_empty()).map(|syntax| Calls {
+            syntax,
+            marks: &marks,
+            tools: &wanted,
+            is_one: matches!(tool_choice, ToolChoice::Named(_)),
+        });
+        let grammar = grammar(format, calls).map_err(invalid)?;
+        let is_told = tells_tool_calls && !tools.is_empty();
+        let tool_calls =
+            syntax.filter(|_| is_told).map(|syntax| ToolCallParser::new(syntax, marks.clone(), &tools));
+        Ok(Rules { grammar, tool_calls })
+    }
+
+    fn check_tokens(&self, tokens: &[u32]) -> Result<(), Fault> {
+        let vocabulary = self.tokenizer.vocabulary();
+        match tokens.iter().find(|token| vocabulary <= **token as usize) {
+            Some(token) => Err(invalid(format!("there is no token {token}: the model has {vocabulary}"))),
+            None => Ok(()),
+        }
+    }
+
+    fn tokens_of(&self, prompt: Prompt, asked_at: u64) -> Result<Vec<u32>, Fault> {
         match prompt {
-            Prompt::Document(document) => {
-                let prompt = document::read(&document).map_err(unreadable)?;
-                check_prompt(&prompt)?;
-                self.tokens_of(prompt)
-            }
-            Prompt::Tokens(tokens) => {
-                let vocabulary = self.tokenizer.vocabulary();
-                match tokens.iter().find(|token| vocabulary <= **token as usize) {
-                    Some(token) => {
-                        Err(invalid(format!("there is no token {token}: the model has {vocabulary}")))
-                    }
-                    None => Ok(tokens),
-                }
-            }
-            Prompt::Text(text) => self.tokenizer.encode(&text, true).map_err(unreadable),
-            Prompt::Chat { messages, tools } => {
+            Prompt::Document(_) => unreachable!("a document has been read"),
+            Prompt::Tokens(tokens) => self.check_tokens(&tokens).map(|()| tokens),
+            Prompt::Text(text) => self.tokenizer.encode(&text, true).map_err(|error| unreadable(&error)),
+            Prompt::Chat { messages, tools, template_options } => {
                 let template = self
                     .template
                     .as_ref()
                     .ok_or_else(|| invalid("this model has no chat template: send a prompt, not messages"))?;
-                let text = template.render(&messages, tools.as_deref(), now_ms() / 1000);
+                let text = template.render(&messages, tools.as_deref(), &template_options, asked_at);
                 // The template has written the marks around the text.
                 self.tokenizer
                     .encode(&text.map_err(|error| invalid(error.to_string()))?, false)
-                    .map_err(unreadable)
+                    .map_err(|error| unreadable(&error))
             }
         }
     }
+}
+
+fn unreadable(error: &str) -> Fault {
+    invalid(format!("the prompt cannot be read: {error}"))
 }

@@ -1,10 +1,10 @@
 //! What a caller asks for, what it gets, and what is wrong with it.
 
 use bytes::Bytes;
-use lineside_wire::{Fault, FaultCode, FinishReason};
+use lineside_wire::{Fault, FaultCode, FinishReason, ToolCall};
 use serde_json::value::RawValue;
 
-use super::sampling::Sampling;
+use super::{constraint::ResponseFormat, sampling::Sampling, tools::ToolChoice};
 
 /// Most stop texts of a request, and the longest, in bytes: each is looked for at every token.
 const STOPS_MAX: usize = 16;
@@ -36,6 +36,25 @@ pub struct GenerateRequest {
     pub caller: u64,
     /// 1 is first, 255 is last; 0 is as 128.
     pub priority: u8,
+    /// When it was asked for, in seconds since 1970, for templates that write the date; `None` is now.
+    pub asked_at: Option<u64>,
+    /// What the answer is to look like. A [`Prompt::Document`] says it itself.
+    pub response_format: ResponseFormat,
+    /// Whether it calls tools. A [`Prompt::Document`] says it itself.
+    pub tool_choice: ToolChoice,
+    /// Tells calls of tools apart from the text; else they are text.
+    pub tells_tool_calls: bool,
+    /// The beginning of the answer, where it has one already.
+    pub begun: AnswerBegun,
+}
+
+/// The beginning of an answer that goes on here.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct AnswerBegun {
+    /// Its tokens.
+    pub tokens: Vec<u32>,
+    /// How much text its caller has, in bytes: what the last tokens say may have been held back.
+    pub text_bytes: usize,
 }
 
 /// How tokens are chosen, where a request says so.
@@ -47,11 +66,16 @@ pub struct SamplingOptions {
     pub top_k: Option<u32>,
     /// See [`Sampling::top_p`].
     pub top_p: Option<f32>,
+    /// See [`Sampling::min_p`].
+    pub min_p: Option<f32>,
     /// See [`Sampling::repetition_penalty`].
     pub repetition_penalty: Option<f32>,
     /// The same seed gives the same text again.
     pub seed: Option<u64>,
 }
+
+/// Further variables of a chat template, by their names.
+pub type TemplateOptions = serde_json::Map<String, serde_json::Value>;
 
 /// What an answer follows.
 #[derive(Clone, Debug)]
@@ -64,6 +88,8 @@ pub enum Prompt {
         messages: Vec<ChatMessage>,
         /// What the model may call: a JSON list, for the template.
         tools: Option<Box<RawValue>>,
+        /// What else the template is told, such as `enable_thinking`.
+        template_options: TemplateOptions,
     },
     /// Tokens that the caller has made.
     Tokens(Vec<u32>),
@@ -108,6 +134,8 @@ pub struct GeneratedToken {
     pub text: String,
     /// Where that was asked for.
     pub logprobs: Option<Logprobs>,
+    /// The calls of tools that are whole with it.
+    pub tool_calls: Vec<ToolCall>,
 }
 
 /// How likely a token was to the model, and what else could have come.
@@ -135,6 +163,8 @@ pub struct LikelyToken {
 pub struct Finished {
     /// Text that was held back.
     pub text: String,
+    /// Calls of tools that are whole with the end.
+    pub tool_calls: Vec<ToolCall>,
     /// Why it ended.
     pub reason: FinishReason,
     /// What it took.
@@ -158,16 +188,20 @@ pub(crate) fn sampling(options: SamplingOptions, defaults: Sampling) -> Result<S
         temperature: options.temperature.unwrap_or(defaults.temperature),
         top_k: options.top_k.unwrap_or(defaults.top_k),
         top_p: options.top_p.unwrap_or(defaults.top_p),
+        min_p: options.min_p.unwrap_or(defaults.min_p),
         repetition_penalty: options.repetition_penalty.unwrap_or(defaults.repetition_penalty),
     };
     let wrong =
         |name: &str, value: f32, range: &str| invalid(format!("{name} is {value}: it must be {range}"));
-    let Sampling { temperature, top_p, repetition_penalty, .. } = sampling;
+    let Sampling { temperature, top_p, min_p, repetition_penalty, .. } = sampling;
     if !(0.0..=100.0).contains(&temperature) {
         return Err(wrong("temperature", temperature, "from 0 to 100"));
     }
     if !(0.0..=1.0).contains(&top_p) {
         return Err(wrong("top_p", top_p, "from 0 to 1"));
+    }
+    if !(0.0..=1.0).contains(&min_p) {
+        return Err(wrong("min_p", min_p, "from 0 to 1"));
     }
     if !(0.01..=100.0).contains(&repetition_penalty) {
         return Err(wrong("repetition_penalty", repetition_penalty, "from 0.01 to 100"));
@@ -207,7 +241,7 @@ pub(crate) fn check_prompt(prompt: &Prompt) -> Result<(), Fault> {
         Prompt::Text(text) => text.len(),
         Prompt::Tokens(tokens) => tokens.len(),
         Prompt::Document(document) => document.len(),
-        Prompt::Chat { messages, tools } => {
+        Prompt::Chat { messages, tools, .. } => {
             if messages.is_empty() {
                 return Err(invalid("there are no messages to answer"));
             }
@@ -279,7 +313,10 @@ mod tests {
         assert!(refused(&long).contains("10000 bytes"));
         assert!(refused(&GenerateRequest { stop: vec![String::new()], ..plain() }).contains("0 bytes"));
         assert!(refused(&GenerateRequest { logprobs: Some(21), ..plain() }).contains("at most 20"));
-        let chat = |messages| GenerateRequest { prompt: Prompt::Chat { messages, tools: None }, ..plain() };
+        let chat = |messages| GenerateRequest {
+            prompt: Prompt::Chat { messages, tools: None, template_options: TemplateOptions::new() },
+            ..plain()
+        };
         assert!(refused(&chat(vec![ChatMessage::new("robot", "x")])).contains("\"robot\" is no role"));
         assert!(refused(&chat(Vec::new())).contains("no messages"));
     }
@@ -296,7 +333,8 @@ mod tests {
 
     #[test]
     fn sampling_is_the_callers_else_the_models() {
-        let defaults = Sampling { temperature: 0.6, top_k: 50, top_p: 0.9, repetition_penalty: 1.1 };
+        let defaults =
+            Sampling { temperature: 0.6, top_k: 50, top_p: 0.9, min_p: 0.0, repetition_penalty: 1.1 };
         assert_eq!(sampling(SamplingOptions::default(), defaults), Ok(defaults));
         let options = SamplingOptions { temperature: Some(0.0), ..SamplingOptions::default() };
         assert_eq!(sampling(options, defaults), Ok(Sampling { temperature: 0.0, ..defaults }));

@@ -1,12 +1,12 @@
 //! Chooses the next token.
 //!
 //! ```text
-//!   logits ─> repetition penalty ─> temperature ─> top-k ─> top-p ─> draw       (temperature 0: the largest)
+//!   logits ─> repetition penalty ─> mask ─> temperature ─> top-k ─> top-p ─> min-p ─> draw       (temperature 0: the largest)
 //! ```
 //!
 //! Pure state: the same seed and logits always give the same tokens.
 
-use std::{cmp::Ordering, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 /// How tokens are chosen.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -17,6 +17,8 @@ pub struct Sampling {
     pub top_k: u32,
     /// Only the likeliest tokens that together have this probability are drawn from; 1 is all.
     pub top_p: f32,
+    /// Only tokens that are at least so likely, as a part of the likeliest one's probability, are drawn from; 0 is all.
+    pub min_p: f32,
     /// Above 1, tokens that were there before become less likely.
     pub repetition_penalty: f32,
 }
@@ -24,7 +26,7 @@ pub struct Sampling {
 impl Default for Sampling {
     /// The likeliest token each time.
     fn default() -> Self {
-        Self { temperature: 0.0, top_k: 0, top_p: 1.0, repetition_penalty: 1.0 }
+        Self { temperature: 0.0, top_k: 0, top_p: 1.0, min_p: 0.0, repetition_penalty: 1.0 }
     }
 }
 
@@ -52,17 +54,29 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
-    /// For a text that begins with `prompt`.
-    pub(crate) fn new(sampling: Sampling, seed: u64, logprobs: Option<usize>, prompt: &[u32]) -> Self {
-        let mut sampler = Self { sampling, random: Random(seed), logprobs, seen: BTreeSet::new() };
+    /// For the answer to a prompt, of which `begun` are there already: the next token is the one that would have come.
+    pub(crate) fn new(
+        sampling: Sampling,
+        seed: u64,
+        logprobs: Option<usize>,
+        prompt: &[u32],
+        begun: &[u32],
+    ) -> Self {
+        let random = Random::behind(seed, begun.len() as u64);
+        let mut sampler = Self { sampling, random, logprobs, seen: BTreeSet::new() };
         if sampler.is_penalised() {
-            sampler.seen.extend(prompt);
+            sampler.seen.extend(prompt.iter().chain(begun));
         }
         sampler
     }
 
     /// The next token. Changes the logits.
     pub(crate) fn choose(&mut self, logits: &mut [f32]) -> Chosen {
+        self.choose_of(logits, |_| {})
+    }
+
+    /// The next token of those that `exclude` leaves, which makes the logits of others negative infinity.
+    pub(crate) fn choose_of(&mut self, logits: &mut [f32], exclude: impl FnOnce(&mut [f32])) -> Chosen {
         // The model's own probabilities: those before anything was changed.
         let told = self.logprobs.map(|count| {
             let sum = log_sum(logits);
@@ -76,6 +90,7 @@ impl Sampler {
                 *logit = if *logit > 0.0 { *logit / penalty } else { *logit * penalty };
             }
         }
+        exclude(logits);
         let token = if self.sampling.temperature > 0.0 { self.draw(logits) } else { argmax(logits) };
         if self.is_penalised() {
             self.seen.insert(token);
@@ -92,8 +107,8 @@ impl Sampler {
     }
 
     fn draw(&mut self, logits: &[f32]) -> u32 {
-        let Sampling { temperature, top_k, top_p, .. } = self.sampling;
-        let most = logits.iter().copied().fold(f32::NEG_INFINITY, f32::max);
+        let Sampling { temperature, top_k, top_p, min_p, .. } = self.sampling;
+        let most = largest_logit(logits);
         let weight = |token: u32| ((logits[token as usize] - most) / temperature).exp();
         let mass_of = |tokens: &[u32]| tokens.iter().copied().map(weight).sum::<f32>();
         let is_cut = top_k > 0 && (top_k as usize) < logits.len();
@@ -110,6 +125,13 @@ impl Sampler {
             tokens.truncate(nucleus(&tokens, weight, wanted));
             mass = mass_of(&tokens);
         }
+        if min_p > 0.0 {
+            // The likeliest token weighs 1.
+            tokens.retain(|token| weight(*token) >= min_p);
+            mass = mass_of(&tokens);
+        }
+        // Not by how likely they are: two that are nearly equal may change places when the same text is read in other parts.
+        tokens.sort_unstable();
         let mut drawn = self.random.next() * mass;
         for token in &tokens {
             drawn -= weight(*token);
@@ -118,7 +140,7 @@ impl Sampler {
             }
         }
         // Rounding left a rest.
-        tokens.first().copied().unwrap_or_default()
+        argmax(logits)
     }
 }
 
@@ -152,17 +174,25 @@ fn largest(logits: &[f32], count: usize) -> Vec<u32> {
 
 /// The first of the largest.
 fn argmax(logits: &[f32]) -> u32 {
-    let better = |best: (usize, f32), (at, logit): (usize, &f32)| match logit.partial_cmp(&best.1) {
-        Some(Ordering::Greater) => (at, *logit),
-        Some(Ordering::Less | Ordering::Equal) | None => best,
-    };
-    let (best, _) = logits.iter().enumerate().fold((0, f32::NEG_INFINITY), better);
-    u32::try_from(best).unwrap_or(u32::MAX)
+    let most = largest_logit(logits);
+    let first = logits.iter().position(|logit| *logit == most);
+    first.and_then(|first| u32::try_from(first).ok()).unwrap_or_default()
+}
+
+/// The largest number. In lanes, which the compiler makes vector instructions of: the vocabulary is long.
+fn largest_logit(logits: &[f32]) -> f32 {
+    let larger = |one: f32, other: f32| if other > one { other } else { one };
+    let (chunks, rest) = logits.as_chunks::<16>();
+    let mut lanes = [f32::NEG_INFINITY; 16];
+    for chunk in chunks {
+        lanes.iter_mut().zip(chunk).for_each(|(lane, logit)| *lane = larger(*lane, *logit));
+    }
+    lanes.into_iter().chain(rest.iter().copied()).fold(f32::NEG_INFINITY, larger)
 }
 
 /// The logarithm of the sum of all exponentials: what turns a logit into a logarithm of a probability.
 fn log_sum(logits: &[f32]) -> f32 {
-    let most = logits.iter().copied().fold(f32::NEG_INFINITY, f32::max);
+    let most = largest_logit(logits);
     let sum: f64 = logits.iter().map(|logit| f64::from((logit - most).exp())).sum();
     most + (sum.ln() as f32)
 }
@@ -172,9 +202,16 @@ fn log_sum(logits: &[f32]) -> f32 {
 struct Random(u64);
 
 impl Random {
+    const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+
+    /// Behind so many numbers: each token has one of its own.
+    const fn behind(seed: u64, count: u64) -> Self {
+        Self(seed.wrapping_add(Self::STEP.wrapping_mul(count)))
+    }
+
     /// From 0 to just below 1.
     fn next(&mut self) -> f32 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        self.0 = self.0.wrapping_add(Self::STEP);
         let mut bits = self.0;
         bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -195,13 +232,14 @@ mod tests {
 
     /// How often each token comes in a thousand draws.
     fn drawn(sampling: Sampling) -> [usize; 4] {
-        let mut sampler = Sampler::new(sampling, 7, None, &[]);
+        let mut sampler = Sampler::new(sampling, 7, None, &[], &[]);
         let mut counts = [0; 4];
         (0..1000).for_each(|_| counts[sampler.choose(&mut logits()).token as usize] += 1);
         counts
     }
 
-    const WARM: Sampling = Sampling { temperature: 1.0, top_k: 0, top_p: 1.0, repetition_penalty: 1.0 };
+    const WARM: Sampling =
+        Sampling { temperature: 1.0, top_k: 0, top_p: 1.0, min_p: 0.0, repetition_penalty: 1.0 };
 
     #[test]
     fn without_temperature_the_likeliest_token_comes() {
@@ -220,18 +258,21 @@ mod tests {
     }
 
     #[test]
-    fn top_k_and_top_p_leave_the_unlikely_out() {
+    fn top_k_top_p_and_min_p_leave_the_unlikely_out() {
         let [third, first, fourth, second] = drawn(Sampling { top_k: 2, ..WARM });
         assert!(third + fourth == 0 && first > 550 && second > 300, "{first} {second}");
         let [third, first, fourth, second] = drawn(Sampling { top_p: 0.9, ..WARM });
         assert!(fourth == 0 && third > 100 && first > 450 && second > 250, "{first} {second} {third}");
         assert_eq!(drawn(Sampling { top_p: 0.4, ..WARM }), [0, 1000, 0, 0]);
         assert_eq!(drawn(Sampling { top_p: 0.0, ..WARM }), [0, 1000, 0, 0]);
+        let [third, first, fourth, second] = drawn(Sampling { min_p: 0.5, ..WARM });
+        assert!(third + fourth == 0 && first > 550 && second > 300, "{first} {second}");
+        assert_eq!(drawn(Sampling { min_p: 1.0, ..WARM }), [0, 1000, 0, 0]);
     }
 
     #[test]
     fn top_p_looks_at_the_whole_vocabulary_where_it_must() {
-        let mut sampler = Sampler::new(Sampling { top_p: 0.9, ..WARM }, 1, None, &[]);
+        let mut sampler = Sampler::new(Sampling { top_p: 0.9, ..WARM }, 1, None, &[], &[]);
         let tokens: BTreeSet<u32> = (0..5000).map(|_| sampler.choose(&mut [0.0; 1000]).token).collect();
         assert!(tokens.len() > 800 && tokens.iter().all(|token| *token < 901), "{}", tokens.len());
     }
@@ -239,7 +280,7 @@ mod tests {
     #[test]
     fn a_seed_gives_the_same_tokens_again_and_another_one_others() {
         let tokens = |seed| {
-            let mut sampler = Sampler::new(WARM, seed, None, &[]);
+            let mut sampler = Sampler::new(WARM, seed, None, &[], &[]);
             (0..50).map(|_| sampler.choose(&mut logits()).token).collect::<Vec<_>>()
         };
         assert_eq!(tokens(1), tokens(1));
@@ -249,19 +290,44 @@ mod tests {
     #[test]
     fn tokens_that_were_there_become_less_likely() {
         let sampling = Sampling { repetition_penalty: 2.0, ..Sampling::default() };
-        let mut sampler = Sampler::new(sampling, 0, None, &[1]);
+        let mut sampler = Sampler::new(sampling, 0, None, &[1], &[]);
         let mut next = || sampler.choose(&mut [0.9, 1.6, 0.5, -0.1]).token;
         assert_eq!([next(), next(), next()], [0, 1, 1]);
     }
 
     #[test]
+    fn what_is_excluded_never_comes_however_likely_it_is() {
+        for sampling in
+            [Sampling::default(), WARM, Sampling { top_k: 2, ..WARM }, Sampling { top_p: 0.3, ..WARM }]
+        {
+            let mut sampler = Sampler::new(sampling, 7, None, &[], &[]);
+            let mut next =
+                || sampler.choose_of(&mut logits(), |logits| logits[..2].fill(f32::NEG_INFINITY)).token;
+            assert!((0..1000).all(|_| next() > 1), "{sampling:?}");
+        }
+    }
+
+    #[test]
     fn probabilities_are_the_models_own_whatever_is_drawn() {
         let sampling = Sampling { repetition_penalty: 9.0, ..Sampling::default() };
-        let mut sampler = Sampler::new(sampling, 0, Some(2), &[1]);
+        let mut sampler = Sampler::new(sampling, 0, Some(2), &[1], &[]);
         let Chosen { token, logprobs } = sampler.choose(&mut logits());
         let near = |(_, logprob): (u32, f32), probability: f32| (logprob.exp() - probability).abs() < 1e-5;
         assert_eq!(logprobs.iter().map(|(token, _)| *token).collect::<Vec<_>>(), [token, 1, 3]);
         assert!(near(logprobs[1], 0.5) && near(logprobs[2], 0.3), "{logprobs:?}");
         assert!(near(logprobs[0], [0.15, 0.5, 0.05, 0.3][token as usize]), "{logprobs:?}");
+    }
+
+    #[test]
+    fn who_goes_on_with_an_answer_draws_the_tokens_that_would_have_come() {
+        let sampling = Sampling { repetition_penalty: 1.3, ..WARM };
+        let draw = |begun: &[u32], count| {
+            let mut sampler = Sampler::new(sampling, 7, None, &[1], begun);
+            (0..count).map(|_| sampler.choose(&mut logits()).token).collect::<Vec<_>>()
+        };
+        let all = draw(&[], 50);
+        for at in [1, 2, 20] {
+            assert_eq!(draw(&all[..at], 50 - at), all[at..]);
+        }
     }
 }

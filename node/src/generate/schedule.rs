@@ -184,7 +184,8 @@ impl Schedule {
             let per_token = took.as_secs_f64() / count as f64;
             let fitting = PAUSE_MAX.as_secs_f64() / per_token.max(1e-6);
             let measured = (fitting as usize).clamp(CHUNK_MIN, CHUNK_MAX);
-            self.chunk = (self.chunk * 3 + measured).div_ceil(4);
+            // Too long a pause is heard at once, a shorter one than needed by nobody.
+            self.chunk = measured.min((self.chunk * 3 + measured).div_ceil(4));
         }
     }
 

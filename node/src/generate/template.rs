@@ -12,7 +12,10 @@ use minijinja_contrib::pycompat::unknown_method_callback;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::request::ChatMessage;
+use super::{
+    request::{ChatMessage, TemplateOptions},
+    tools::{ToolSyntax, for_template},
+};
 use crate::engine::{clipped, guarded};
 
 /// Longest complaint that is passed on, in characters.
@@ -26,6 +29,8 @@ pub(crate) struct ChatTemplate {
     environment: Environment<'static>,
     /// Whether it knows the role `developer`.
     has_developer: bool,
+    takes_tools: bool,
+    tool_syntax: Option<ToolSyntax>,
     marks: Marks,
 }
 
@@ -68,7 +73,20 @@ impl ChatTemplate {
         environment
             .add_template_owned(NAME, without_generation(source))
             .map_err(|error| clipped(&told(&error), COMPLAINT_CHARS_MAX))?;
-        Ok(Self { environment, has_developer, marks })
+        let tool_syntax = ToolSyntax::of(source);
+        // They may be written in a way that is not known here.
+        let takes_tools = tool_syntax.is_some() || source.contains("tools");
+        Ok(Self { environment, has_developer, tool_syntax, takes_tools, marks })
+    }
+
+    /// Whether the model is told of tools at all.
+    pub(crate) fn takes_tools(&self) -> bool {
+        self.takes_tools
+    }
+
+    /// How the model writes calls of tools; `None` where it has none, or in a way that is not known here.
+    pub(crate) fn tool_syntax(&self) -> Option<ToolSyntax> {
+        self.tool_syntax
     }
 
     /// The text for the model, which ends where its answer begins. `now` is in seconds since 1970, for templates that tell
@@ -80,11 +98,13 @@ impl ChatTemplate {
         &self,
         messages: &[ChatMessage],
         tools: Option<&RawValue>,
+        options: &TemplateOptions,
         now: u64,
     ) -> Result<String, TemplateError> {
         let failed = |text: &str| TemplateError::Failed(clipped(text, COMPLAINT_CHARS_MAX));
         let messages = messages.iter().map(|message| self.message(message)).collect::<Result<_, _>>();
         let context = Context {
+            options,
             messages: messages.map_err(|text: String| failed(&text))?,
             tools: tools.map(given).transpose().map_err(|text| failed(&text))?,
             documents: None,
@@ -113,7 +133,7 @@ impl ChatTemplate {
             role,
             content: &message.content,
             name: message.name.as_deref(),
-            tool_calls: message.tool_calls.as_deref().map(given).transpose()?,
+            tool_calls: message.tool_calls.as_deref().map(calls).transpose()?,
             tool_call_id: message.tool_call_id.as_deref(),
         })
     }
@@ -122,6 +142,9 @@ impl ChatTemplate {
 /// What a template can use.
 #[derive(Serialize)]
 struct Context<'a> {
+    /// Of the caller. First: what has the same name below takes its place.
+    #[serde(flatten)]
+    options: &'a TemplateOptions,
     messages: Vec<Message<'a>>,
     tools: Option<Value>,
     documents: Option<Value>,
@@ -142,6 +165,10 @@ struct Message<'a> {
     tool_calls: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
     tool_call_id: Option<&'a str>,
+}
+
+fn calls(json: &RawValue) -> Result<Value, String> {
+    Ok(Value::from(Serde(&for_template(json)?)))
 }
 
 /// JSON of the caller, in its order.
@@ -209,7 +236,8 @@ mod tests {
         let messages: Vec<_> =
             messages.iter().map(|(role, content)| ChatMessage::new(*role, *content)).collect();
         let tools = tools.map(|tools| RawValue::from_string(tools.to_owned()).unwrap());
-        template.render(&messages, tools.as_deref(), 1_798_045_200)
+        let options = serde_json::from_str(r#"{"enable_thinking": false, "messages": "mine"}"#).unwrap();
+        template.render(&messages, tools.as_deref(), &options, 1_798_045_200)
     }
 
     /// What SmolLM2, and in much the same form Qwen, is published with.
@@ -251,6 +279,13 @@ mod tests {
         let template = "{{ bos_token }}{%- set m = messages[0].content.strip().split(':') %}\n    {%- generation %}\n\
             {{ m[-1].title() }}{% endgeneration -%}\n{{ strftime_now('%d %b %Y') }}{{ pad_token is defined }}";
         assert_eq!(rendered(template, &[("user", " a:weld ")], None).unwrap(), "<s>Weld23 Dec 2026False");
+    }
+
+    #[test]
+    fn a_caller_tells_the_template_what_it_asks_for_and_nothing_else() {
+        let template = "{% if enable_thinking is defined and enable_thinking is false %}<think></think>{% endif %}\
+            {{ messages[0].content }}";
+        assert_eq!(rendered(template, &[("user", "x")], None).unwrap(), "<think></think>x");
     }
 
     #[test]

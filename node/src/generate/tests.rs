@@ -1,11 +1,17 @@
 //! Texts of many callers on a toy model, whose next token follows from all tokens of its row.
 
+mod forms;
+
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
     sync::atomic::AtomicUsize,
 };
 
-use super::{tokens::tests::bytes, *};
+use super::{
+    template::{ChatTemplate, Marks},
+    tokens::tests::bytes,
+    *,
+};
 use crate::engine::{Logits, Next, RunError, TensorNames};
 
 const VOCABULARY: usize = 257;
@@ -19,6 +25,21 @@ fn following(tokens: &[u32]) -> u32 {
     let number = hasher.finish();
     let is_over = tokens.len() > 20 && number.is_multiple_of(50) && tokens[0] != u32::from(b'>');
     if is_over { END } else { u32::from(b'a') + u32::try_from(number >> 8 & 15).unwrap() }
+}
+
+/// How likely each token is. Behind a `?` the toy model has no plan at all.
+fn likely(tokens: &[u32]) -> Vec<f32> {
+    let chance = |token: usize| {
+        let mut hasher = DefaultHasher::new();
+        (tokens, token).hash(&mut hasher);
+        (hasher.finish() % 1000) as f32 / 100.0
+    };
+    if tokens[0] == u32::from(b'?') {
+        return (0..VOCABULARY).map(chance).collect();
+    }
+    let mut values = vec![0.0; VOCABULARY];
+    values[following(tokens) as usize] = 5.0;
+    values
 }
 
 /// Holds the tokens themselves in the place of keys and values.
@@ -41,10 +62,7 @@ impl Toy {
         if self.fails_in.fetch_sub(1, Ordering::Relaxed) == 1 {
             return Err(RunError::Failed("a fuse blew".to_owned()));
         }
-        let mut values = vec![0.0; VOCABULARY * rows.len()];
-        for (at, row) in rows.enumerate() {
-            values[at * VOCABULARY + following(&self.rows[row]) as usize] = 5.0;
-        }
+        let values = rows.flat_map(|row| likely(&self.rows[row])).collect();
         Ok(Logits { values, vocabulary: VOCABULARY })
     }
 }
@@ -93,6 +111,10 @@ struct Line {
 
 impl Line {
     fn new(rows: usize) -> Self {
+        Self::with_template(rows, None)
+    }
+
+    fn with_template(rows: usize, template: Option<&str>) -> Self {
         let folder = TextFolder {
             graph: PathBuf::new(),
             names: TensorNames::default(),
@@ -100,12 +122,13 @@ impl Line {
             end_tokens: vec![END],
             sampling: Sampling::default(),
             tokenizer: bytes(),
-            template: None,
+            template: template.map(|source| ChatTemplate::new(source, Marks::default()).unwrap()),
+            files: String::new(),
         };
         let info = DecoderInfo { rows, context: CONTEXT, token_bytes: 4, findings: Vec::new() };
         let fails_in = Arc::new(AtomicUsize::new(0));
         let toy = Toy { info, rows: vec![Vec::new(); rows], fails_in: Arc::clone(&fails_in) };
-        Self { generator: Generator::start(folder, Box::new(toy)).unwrap(), fails_in }
+        Self { generator: Generator::start(folder, Box::new(toy), None).unwrap(), fails_in }
     }
 
     fn ask(&self, prompt: &str, max_tokens: usize) -> Generation {
@@ -220,7 +243,11 @@ async fn a_failed_run_is_told_and_the_next_text_is_written() {
 #[tokio::test]
 async fn requests_that_make_no_sense_are_refused_in_words() {
     let line = Line::new(1);
-    let chat = Prompt::Chat { messages: vec![ChatMessage::new("user", "x")], tools: None };
+    let chat = Prompt::Chat {
+        messages: vec![ChatMessage::new("user", "x")],
+        tools: None,
+        template_options: TemplateOptions::new(),
+    };
     for (request, words) in [
         (request(""), "the prompt is empty"),
         (request(&"x".repeat(CONTEXT)), "shorten it"),

@@ -1,5 +1,6 @@
 //! Texts to tokens, and tokens to text as they come.
 
+use serde_json::Value;
 use tokenizers::Tokenizer;
 
 use crate::engine::{clipped, guarded};
@@ -13,6 +14,8 @@ const INCOMPLETE: char = '\u{fffd}';
 /// A model's tokenizer. Many threads may use it at once.
 pub(crate) struct TextTokenizer {
     tokenizer: Tokenizer,
+    /// `None` where it does not tell the bytes of its tokens.
+    spelling: Option<Spelling>,
 }
 
 impl TextTokenizer {
@@ -26,7 +29,8 @@ impl TextTokenizer {
             // What a file says of cutting and filling is for training.
             tokenizer.with_truncation(None)?;
             tokenizer.with_padding(None);
-            Ok(Self { tokenizer })
+            let spelling = Spelling::of(&tokenizer);
+            Ok(Self { tokenizer, spelling })
         };
         told(guarded(open))
     }
@@ -49,9 +53,88 @@ impl TextTokenizer {
         self.tokenizer.get_vocab_size(true)
     }
 
+    /// The bytes of every token, by their numbers. Those of marks begin with a byte that no text has.
+    ///
+    /// # Errors
+    /// It is none that writes bytes.
+    pub(crate) fn token_bytes(&self) -> Result<Vec<Vec<u8>>, String> {
+        let spelling = self.spelling.as_ref().ok_or("its tokenizer does not tell the bytes of its tokens")?;
+        let added = self.tokenizer.get_added_tokens_decoder();
+        let bytes = |token| match (added.get(&token), self.tokenizer.id_to_token(token)) {
+            (Some(mark), _) if mark.special => [&b"\xff"[..], mark.content.as_bytes()].concat(),
+            (Some(word), _) => word.content.clone().into_bytes(),
+            (None, Some(token)) => spelling.bytes(&token),
+            (None, None) => Vec::new(),
+        };
+        Ok((0..u32::try_from(self.vocabulary()).unwrap_or(u32::MAX)).map(bytes).collect())
+    }
+
+    /// What a token stands for by itself, with the space that it may begin with.
+    pub(crate) fn piece(&self, token: u32) -> String {
+        let Some(spelling @ Spelling::ByteFallback { .. }) = &self.spelling else {
+            return self.decode(&[token]);
+        };
+        let word = self.tokenizer.id_to_token(token).unwrap_or_default();
+        if self.tokenizer.get_added_vocabulary().is_special_token(&word) {
+            return String::new();
+        }
+        String::from_utf8_lossy(&spelling.bytes(&word)).into_owned()
+    }
+
     /// The text of some tokens, without the marks between messages.
     pub(crate) fn decode(&self, tokens: &[u32]) -> String {
         told(guarded(|| self.tokenizer.decode(tokens, true))).unwrap_or_default()
+    }
+}
+
+/// How a tokenizer writes the bytes of its tokens.
+enum Spelling {
+    /// A letter for each byte.
+    ByteLevel,
+    /// As they are, but for spaces; bytes without a letter as `<0x0A>`.
+    ByteFallback { space: String },
+}
+
+impl Spelling {
+    fn of(tokenizer: &Tokenizer) -> Option<Self> {
+        let decoder = serde_json::to_value(tokenizer.get_decoder()?).ok()?;
+        let one = std::slice::from_ref(&decoder);
+        let steps = decoder["decoders"].as_array().map_or(one, Vec::as_slice);
+        let is = |step: &Value, kind: &str| step["type"] == kind;
+        if steps.iter().any(|step| is(step, "ByteLevel")) {
+            return Some(Self::ByteLevel);
+        }
+        if !steps.iter().any(|step| is(step, "ByteFallback")) {
+            return None;
+        }
+        let space = steps.iter().find(|step| is(step, "Replace") && step["content"] == " ");
+        let space = space.and_then(|step| step["pattern"]["String"].as_str()).unwrap_or("\u{2581}");
+        Some(Self::ByteFallback { space: space.to_owned() })
+    }
+
+    fn bytes(&self, token: &str) -> Vec<u8> {
+        match self {
+            Self::ByteLevel => token.chars().filter_map(byte_of).collect(),
+            Self::ByteFallback { space } => {
+                let byte = token.strip_prefix("<0x").and_then(|rest| rest.strip_suffix('>'));
+                match byte.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
+                    Some(byte) => vec![byte],
+                    None => token.replace(space, " ").into_bytes(),
+                }
+            }
+        }
+    }
+}
+
+/// The byte that byte-level tokenizers write as this letter: those that can be seen as themselves, the others in their order
+/// from 256 on.
+fn byte_of(letter: char) -> Option<u8> {
+    const fn is_seen(byte: u8) -> bool {
+        matches!(byte, 33..=126 | 161..=172 | 174..=255)
+    }
+    match u32::from(letter) {
+        number @ 0..=255 => u8::try_from(number).ok().filter(|byte| is_seen(*byte)),
+        number => (0..=255).filter(|byte| !is_seen(*byte)).nth(number as usize - 256),
     }
 }
 
@@ -75,6 +158,14 @@ pub(crate) struct Detokenizer {
 }
 
 impl Detokenizer {
+    /// For a text that goes on behind this token: some tokenizers leave out the space at the beginning of a text.
+    pub(crate) fn behind(token: u32, tokenizer: &TextTokenizer) -> Self {
+        match tokenizer.decode(&[token]) {
+            before if before.ends_with(INCOMPLETE) => Self::default(),
+            _ => Self { tokens: vec![token], told: 1 },
+        }
+    }
+
     /// Takes a token, and gives the text that is whole now.
     pub(crate) fn push(&mut self, token: u32, tokenizer: &TextTokenizer) -> String {
         self.tokens.push(token);
@@ -154,6 +245,18 @@ pub(crate) mod tests {
         let mut letters = Detokenizer::default();
         assert_eq!(letters.push("é".as_bytes()[0].into(), &tokenizer), "");
         assert_eq!(letters.finish(&tokenizer), "\u{fffd}");
+    }
+
+    #[test]
+    fn the_bytes_of_tokens_are_those_of_their_texts() {
+        let bytes = bytes().token_bytes().unwrap();
+        let expected = (0..=255).map(|byte| vec![byte]).chain([b"\xff<end>".to_vec()]);
+        assert_eq!(bytes, expected.collect::<Vec<_>>());
+        let sentences = Spelling::ByteFallback { space: "\u{2581}".to_owned() };
+        assert_eq!(
+            ["\u{2581}weld", "<0x0A>", "<0x"].map(|token| sentences.bytes(token)),
+            [&b" weld"[..], b"\n", b"<0x"]
+        );
     }
 
     #[test]

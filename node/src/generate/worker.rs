@@ -18,12 +18,14 @@ use tokio::{
 use tracing::{debug, error};
 
 use super::{
-    FinishReason, busy,
+    FinishReason,
+    answer_text::{AnswerText, Piece},
+    busy,
+    constraint::Constraint,
     request::{Finished, GeneratedToken, LikelyToken, Logprobs, Usage},
     sampling::{Chosen, Sampler},
     schedule::{Schedule, Swap, Wish},
-    stop::{Checked, StopTexts},
-    tokens::{Detokenizer, TextTokenizer},
+    tokens::TextTokenizer,
 };
 use crate::engine::{Decoder, Logits, RunError, guarded};
 
@@ -40,8 +42,9 @@ pub(super) struct Order {
 /// What belongs to a request while it waits and runs.
 pub(super) struct Answer {
     pub(super) sampler: Sampler,
-    pub(super) stops: StopTexts,
-    pub(super) letters: Detokenizer,
+    /// Where it keeps to a form.
+    pub(super) constraint: Option<Constraint>,
+    pub(super) text: AnswerText,
     pub(super) usage: Usage,
     pub(super) tokens_max: usize,
     /// Has room for the whole answer.
@@ -147,7 +150,7 @@ impl Worker {
                 }
                 let known = self.schedule.known(chunk.id);
                 if let Some(answer) = self.answers.get_mut(&chunk.id) {
-                    answer.usage.cached_tokens = known;
+                    answer.usage.cached_tokens = known.min(answer.usage.prompt_tokens);
                 }
                 match logits.rows().next().map(|logits| self.next(chunk.id, logits)) {
                     Some(Next::Token(token)) => {
@@ -189,16 +192,23 @@ impl Worker {
     /// Chooses the next token of an answer, and sends it.
     fn next(&mut self, id: u64, logits: &mut [f32]) -> Next {
         let Some(answer) = self.answers.get_mut(&id) else { return Next::Over(Ok(FinishReason::Stop)) };
-        let Chosen { token, logprobs } = answer.sampler.choose(logits);
+        let chosen = match &mut answer.constraint {
+            None => answer.sampler.choose(logits),
+            Some(constraint) => match constraint.choose(&mut answer.sampler, logits) {
+                Ok(chosen) => chosen,
+                Err(fault) => return Next::Over(Err(fault)),
+            },
+        };
+        let Chosen { token, logprobs } = chosen;
         answer.usage.completion_tokens += 1;
         if self.end_tokens.contains(&token) {
             return Next::Over(Ok(FinishReason::Stop));
         }
-        let piece = answer.letters.push(token, &self.tokenizer);
-        let Checked { text, is_over } = answer.stops.push(&piece);
+        let Piece { text, tool_calls, is_over } = answer.text.push(token, &self.tokenizer);
+        let is_complete = answer.constraint.as_ref().is_some_and(Constraint::is_complete);
         let logprobs = told(&logprobs, &self.tokenizer);
-        match answer.tokens.try_send(GeneratedToken { token, text, logprobs }) {
-            Ok(()) if is_over => Next::Over(Ok(FinishReason::Stop)),
+        match answer.tokens.try_send(GeneratedToken { token, text, logprobs, tool_calls }) {
+            Ok(()) if is_over || is_complete => Next::Over(Ok(FinishReason::Stop)),
             Ok(()) if answer.usage.completion_tokens == answer.tokens_max => {
                 Next::Over(Ok(FinishReason::Length))
             }
@@ -213,15 +223,7 @@ impl Worker {
         let swap = self.schedule.end(id);
         self.swap(swap);
         let Some(mut answer) = self.answers.remove(&id) else { return };
-        let finished = outcome.map(|reason| {
-            let rest = answer.letters.finish(&self.tokenizer);
-            let Checked { mut text, is_over } = answer.stops.push(&rest);
-            if !is_over {
-                text += &answer.stops.finish();
-            }
-            let reason = if is_over { FinishReason::Stop } else { reason };
-            Finished { text, reason, usage: answer.usage }
-        });
+        let finished = outcome.map(|reason| answer.text.finish(reason, answer.usage, &self.tokenizer));
         if answer.outcome.send(finished).is_err() {
             debug!("the caller of a text went away before its end");
         }
@@ -238,7 +240,7 @@ impl Worker {
 fn told(logprobs: &[(u32, f32)], tokenizer: &TextTokenizer) -> Option<Logprobs> {
     let token = |(token, logprob): &(u32, f32)| LikelyToken {
         token: *token,
-        text: tokenizer.decode(&[*token]),
+        text: tokenizer.piece(*token),
         logprob: *logprob,
     };
     let (chosen, likeliest) = logprobs.split_first()?;

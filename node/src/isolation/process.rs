@@ -18,7 +18,8 @@ use tracing::warn;
 
 use super::wire::{Incoming, OPEN, OpenedModel, Order, RESET, Received, STOP, ask, ask_to_run, incoming};
 use crate::{
-    engine::{RunError, Session, Signature, Stopper},
+    engine::{Options, RunError, Session, Signature, Stopper},
+    load_check::BegunOpening,
     subprocess::{ProcessLog, Subprocess, end_of, last_words},
 };
 
@@ -34,6 +35,8 @@ pub(super) struct Launch {
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<OsString>,
     pub(super) order: Order,
+    /// Those of the order, which say whether what was loaded may be used.
+    pub(super) options: Options,
     /// Told how an input has ended a process.
     pub(super) killed: Box<dyn Fn(&str) + Send + Sync>,
 }
@@ -49,6 +52,8 @@ pub(super) struct ProcessSession {
 
 /// A process that loads the model, or has loaded it.
 struct ModelProcess {
+    /// Whether it opens what was checked.
+    begun: Option<BegunOpening>,
     process: Subprocess,
     words: ProcessLog,
     from: Incoming,
@@ -133,6 +138,7 @@ impl Session for ProcessSession {
 
 impl ModelProcess {
     fn start(launch: &Launch, orders: &Orders) -> io::Result<Self> {
+        let begun = launch.options.begin();
         let (ours, theirs) = UnixStream::pair()?;
         ours.set_write_timeout(Some(WRITE_WITHIN))?;
         let input = Stdio::from(OwnedFd::from(theirs));
@@ -140,7 +146,7 @@ impl ModelProcess {
         let words = process.words()?;
         ask(&ours, OPEN, &launch.order, PayloadBuilder::new())?;
         *orders.lock() = Some(ours.try_clone()?);
-        Ok(Self { process, words, from: incoming(ours), opened: None })
+        Ok(Self { begun, process, words, from: incoming(ours), opened: None })
     }
 
     /// Waits until the process there has loaded the model, or another one that is started in its place.
@@ -152,18 +158,22 @@ impl ModelProcess {
         // One that has ended between two runs was ended by no input.
         let lives = |running: &mut Self| matches!(running.process.0.try_wait(), Ok(None));
         let there = place.take().and_then(|mut running| lives(&mut running).then_some(running));
-        let running = match there {
+        let mut running = match there {
             Some(running) => running,
             None => Self::start(launch, orders)
                 .map_err(|error| format!("a process of its own cannot be started: {error}"))?,
         };
-        let Self { from, opened, .. } = place.insert(running);
-        let known = match opened.take() {
+        let known = match running.opened.take() {
             Some(known) => known,
-            None => Received::read(from)
-                .and_then(|answer| answer.result::<Result<OpenedModel, String>>())
-                .map_err(|_| "its process ended while it loaded the model".to_owned())??,
+            None => {
+                let known = Received::read(&mut running.from)
+                    .and_then(|answer| answer.result::<Result<OpenedModel, String>>())
+                    .map_err(|_| "its process ended while it loaded the model".to_owned())??;
+                launch.options.confirm(running.begun.as_ref()).map_err(|error| error.to_string())?;
+                known
+            }
         };
+        let Self { from, opened, .. } = place.insert(running);
         Ok((from, opened.insert(known)))
     }
 }

@@ -8,10 +8,12 @@ use tracing::warn;
 
 use super::Loader;
 use crate::{
+    foreign::is_gguf,
+    generate::gguf,
     loaded_models::IdleVersions,
     policy::words,
     reload::KnownVersion,
-    repository::{self, Scan, VERSIONS_MAX, VersionId},
+    repository::{self, Scan, Stamps, VERSIONS_MAX, VersionId},
 };
 
 pub(super) const ON_DEMAND: &str = "loads at the first request";
@@ -22,6 +24,13 @@ const JUST_PUT: &str = "its files were put there a moment ago: it is loaded once
 
 /// Shortest time between two looks for new names: a large file that is being copied changes all the time.
 const ANNOUNCE_PAUSE: Duration = Duration::from_millis(100);
+
+/// What the file of a language model says of it before it is loaded; most models say nothing.
+pub(super) fn outlook(scan: &Scan, id: &VersionId) -> Option<String> {
+    let model = scan.files(id).ok()?.model;
+    let facts = is_gguf(&model).then(|| gguf::look(&model).ok())??;
+    Some(format!("the model is {facts}"))
+}
 
 /// Of a version for which there is no place beside those that serve.
 fn crowded_out() -> String {
@@ -98,6 +107,12 @@ impl Loader {
                 }
                 KnownVersion { failed: Some(then), .. } | KnownVersion { unloaded: Some(then), .. }
                     if then == *stamps => {}
+                KnownVersion { went_back: Some(then), .. }
+                    if then == *stamps && !chosen.contains(version) =>
+                {
+                    let reason = self.parts.rollouts.reason(&id);
+                    loaded_models.set_aside(&id, ModelState::Unavailable, reason.as_deref());
+                }
                 _ if !chosen.contains(version) || self.parts.loaded_models.is_full_for(&id) => {
                     unlisted.push(*version);
                 }
@@ -105,7 +120,11 @@ impl Loader {
                     loaded_models.set_aside(&id, ModelState::Unavailable, Some(&crowded_out()));
                 }
                 _ if self.parts.pending_loads.is_some() => {
-                    loaded_models.set_away(&id, ModelState::Unavailable, Some(ON_DEMAND), true);
+                    let reason = match outlook(scan, &id) {
+                        Some(outlook) => format!("{ON_DEMAND}; {outlook}"),
+                        None => ON_DEMAND.to_owned(),
+                    };
+                    loaded_models.set_away(&id, ModelState::Unavailable, Some(&reason), true);
                 }
                 _ => drop(loaded_models.set_aside(&id, ModelState::Unavailable, Some(NOT_ASKED))),
             }
@@ -122,6 +141,26 @@ impl Loader {
             self.known.remove(name);
         }
         loaded_models.forget(name, &unlisted);
+    }
+
+    /// Tells which files others may copy: those of what serves, and of what a request makes serve.
+    pub(super) fn list_files(&self, scan: &Scan, name: &ModelName) {
+        let there = scan.of(name);
+        let chosen = self.situation(&there, scan, name).chosen();
+        let serves = |(version, stamps): &(&ModelVersion, &Stamps)| {
+            let known = self.known.get(name).and_then(|known| known.get(version));
+            match known {
+                Some(KnownVersion { loaded: Some(loaded), .. }) => loaded == *stamps,
+                Some(KnownVersion { failed: None, unloaded: None, .. }) | None => {
+                    self.parts.pending_loads.is_some() && chosen.contains(version)
+                }
+                Some(_) => false,
+            }
+        };
+        let files = there.iter().filter(serves).filter_map(|(version, _)| {
+            scan.version_files(&VersionId { name: name.clone(), version: *version }).map(Arc::new)
+        });
+        self.parts.loaded_models.set_version_files(name, &files.collect::<Vec<_>>());
     }
 
     /// Tells which versions lie there and do not serve, for whoever asks for one.

@@ -80,7 +80,10 @@ impl Loader {
                 }
                 .saturating_add(model.counters.grown_bytes()),
                 used_ms: last_ms.max(loaded_ms),
-                busy: model.id == *stays || !model.lane.is_idle() || keeps_state(),
+                busy: model.id == *stays
+                    || !model.lane.is_idle()
+                    || keeps_state()
+                    || self.parts.rollouts.compares(&model.id),
             }
         };
         models.iter().map(resident).collect()

@@ -13,6 +13,7 @@ use crate::{
     engine::{MESSAGE_CHARS_MAX, clipped},
     reload::KnownVersion,
     repository::VersionId,
+    rollout::ABORTED,
 };
 
 /// How long an unload waits for the calls that the version still has. Past it the memory is freed later.
@@ -25,7 +26,7 @@ const UNLOADED: &str = "unloaded on request; load it again to serve it";
 /// What another release tells in other words counts as a failure.
 #[must_use]
 pub fn is_by_order(reason: &str) -> bool {
-    [NOT_ASKED, UNLOADED].contains(&reason)
+    [NOT_ASKED, UNLOADED, ABORTED].contains(&reason)
 }
 
 impl Loader {
@@ -113,6 +114,7 @@ impl Loader {
                 warn!(model = %id.name, version = %id.version, "calls outlive their unloaded model");
             }
             self.parts.loaded_models.set_aside(&id, ModelState::Unavailable, Some(UNLOADED));
+            self.parts.loaded_models.withdraw_files(&id);
             info!(model = %id.name, version = %id.version, "unloaded");
         }
         Ok(self.listed(params))

@@ -21,8 +21,12 @@ pub(crate) struct KnownVersion<S> {
     pub(crate) failed: Option<S>,
     /// It was unloaded on request when its files were these: it stays so until they change.
     pub(crate) unloaded: Option<S>,
+    /// These files were worse than the version before: they do not serve until they change.
+    pub(crate) went_back: Option<S>,
     /// It is to be loaded whatever the policy says: somebody asked for it by its number.
     pub(crate) pinned: bool,
+    /// Likewise, while a newer version proves itself beside it.
+    pub(crate) kept: bool,
     /// A person or a call asked for it, and that was not done yet.
     pub(crate) asked: bool,
     /// The node served as many versions as it takes when this one was to be loaded. It is tried again at the next look.
@@ -32,14 +36,24 @@ pub(crate) struct KnownVersion<S> {
 impl<S> KnownVersion<S> {
     /// Whether there is nothing to know: a version that is kept, and does not serve.
     pub(crate) const fn is_nothing(&self) -> bool {
-        let Self { loaded, failed, unloaded, pinned, asked, crowded_out } = self;
-        loaded.is_none() && failed.is_none() && unloaded.is_none() && !*pinned && !*asked && !*crowded_out
+        let Self { loaded, failed, unloaded, went_back, pinned, kept, asked, crowded_out } = self;
+        let has_files = loaded.is_some() || failed.is_some() || unloaded.is_some() || went_back.is_some();
+        !has_files && !*pinned && !*kept && !*asked && !*crowded_out
     }
 }
 
 impl<S> Default for KnownVersion<S> {
     fn default() -> Self {
-        Self { loaded: None, failed: None, unloaded: None, pinned: false, asked: false, crowded_out: false }
+        Self {
+            loaded: None,
+            failed: None,
+            unloaded: None,
+            went_back: None,
+            pinned: false,
+            kept: false,
+            asked: false,
+            crowded_out: false,
+        }
     }
 }
 
@@ -88,7 +102,8 @@ impl<S: PartialEq> Situation<'_, S> {
             // What serves goes on; the newest is tried, and says what is wrong with the settings.
             None => there().filter(is_loaded).chain(there().next_back()).collect(),
         };
-        serve.extend(there().filter(|version| self.is(*version, |known| known.pinned)));
+        serve.retain(|version| !self.went_back(*version));
+        serve.extend(there().filter(|version| self.is(*version, |known| known.pinned || known.kept)));
         serve
     }
 
@@ -104,10 +119,12 @@ impl<S: PartialEq> Situation<'_, S> {
         let chosen = self.chosen();
         let (stay, retire) = self.loaded(&chosen);
         let to_load = self.to_load();
+        let kept = to_load.iter().find(|version| self.is(**version, |known| known.kept));
         match to_load[..] {
             // The last one takes the place of those that go: until then these serve.
             [version] => Some(Step::Load { version, retire }),
-            [.., version] => Some(Step::Load { version, retire: Vec::new() }),
+            // What another one is compared with comes before it.
+            [.., version] => Some(Step::Load { version: *kept.unwrap_or(&version), retire: Vec::new() }),
             [] if retire.is_empty() => None,
             [] => {
                 // What should have come in their place does not load, or not yet: better an old version than none.
@@ -132,10 +149,26 @@ impl<S: PartialEq> Situation<'_, S> {
         self.known.get(&version).is_some_and(holds)
     }
 
-    /// Whether it does not load and nothing of it serves.
+    /// Whether nothing of it can serve, or should.
     fn is_bad(&self, version: ModelVersion) -> bool {
+        self.has_failed(version) || self.went_back(version)
+    }
+
+    /// Whether it does not load and nothing of it serves.
+    fn has_failed(&self, version: ModelVersion) -> bool {
         let now = self.there.get(&version);
         self.is(version, |known| !known.asked && known.loaded.is_none() && known.failed.as_ref() == now)
+    }
+
+    /// Whether it was worse than the version before, and nobody wants it all the same. Where no older one can serve, it is
+    /// better than none.
+    fn went_back(&self, version: ModelVersion) -> bool {
+        let now = self.there.get(&version);
+        let was_worse = |known: &KnownVersion<S>| {
+            !known.asked && known.went_back.is_some() && known.went_back.as_ref() == now
+        };
+        self.is(version, was_worse)
+            && self.there.keys().any(|older| *older < version && !self.has_failed(*older))
     }
 
     fn must_load(&self, version: ModelVersion, retire: &[ModelVersion]) -> bool {
@@ -147,7 +180,8 @@ impl<S: PartialEq> Situation<'_, S> {
                 LoadTrigger::Asked => false,
             };
         };
-        let is_new = [&known.loaded, &known.failed, &known.unloaded].iter().all(|then| then.as_ref() != now);
+        let is_new = !self.went_back(version)
+            && [&known.loaded, &known.failed, &known.unloaded].iter().all(|then| then.as_ref() != now);
         let is_due = match self.eager {
             LoadTrigger::There => true,
             LoadTrigger::Used => known.loaded.is_some() || !retire.is_empty(),
@@ -309,6 +343,19 @@ mod tests {
         floor.put(2, 4);
         floor.settle();
         assert_eq!(floor.loaded(), [(2, 4)]);
+    }
+
+    #[test]
+    fn what_went_back_serves_where_no_older_version_can() {
+        let mut floor = Floor::with(&[(1, 0), (2, 0)], LATEST);
+        floor.known(2).went_back = Some(0);
+        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(1, 0)]));
+        floor.there.remove(&ModelVersion(1));
+        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(2, 0)]));
+        floor.put(1, 1);
+        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(2, 0)]), "the older one does not load");
+        floor.put(1, 2);
+        assert_eq!((floor.settle(), floor.loaded()), (1, vec![(1, 2)]));
     }
 
     #[test]

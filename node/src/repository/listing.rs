@@ -12,8 +12,8 @@ use lineside_wire::{ModelName, ModelVersion};
 
 use super::{Layout, MODEL_FILE, MODELS_MAX, ModelListing, OUTSIDE, Place, RefusedEntry, Scan, layout};
 use crate::{
-    foreign::{Foreign, is_model},
-    generate::graph_in,
+    foreign::{Foreign, is_gguf, is_model},
+    generate::{gguf, graph_in},
 };
 
 /// Most versions of one model that are listed, the highest: a directory given by mistake must not fill the memory.
@@ -162,6 +162,8 @@ impl Scan {
     fn add_file(&mut self, path: PathBuf) {
         let stem = path.with_extension("");
         match name_of(&stem) {
+            // Beside a model it is what that was made of.
+            Ok(name) if is_gguf(&path) && self.has_version_1(&name) => {}
             Ok(name) => self.add(&name, ModelVersion::ONLY, Ok(path)),
             Err(reason) => self.refuse(path, reason),
         }
@@ -177,7 +179,11 @@ impl Scan {
         }
         let (name, listed) = match (name_of(path), Directories::read(&self.root, path)) {
             (Ok(name), Ok(listed)) => (name, listed),
-            (Ok(name), Err(reason)) => return self.add(&name, ModelVersion::ONLY, Err(reason)),
+            // The file of a language model may lie there alone.
+            (Ok(name), Err(reason)) => {
+                let place = gguf::file_in(&self.root.join(path)).map(|_| path.to_owned());
+                return self.add(&name, ModelVersion::ONLY, place.ok_or(reason));
+            }
             (Err(reason), Ok(Directories { versions, .. })) => {
                 let first = versions.into_values().next().unwrap_or_default();
                 return self.refuse(path.join(first), reason);
@@ -190,6 +196,11 @@ impl Scan {
         for (other, reason) in listed.others {
             self.refuse(path.join(other), reason);
         }
+    }
+
+    fn has_version_1(&self, name: &ModelName) -> bool {
+        let versions = self.models.get(name).map(|found| &found.versions);
+        versions.is_some_and(|versions| versions.get(&ModelVersion::ONLY).is_some_and(Result::is_ok))
     }
 
     fn add(&mut self, name: &ModelName, version: ModelVersion, place: Result<PathBuf, String>) {
@@ -237,6 +248,14 @@ impl Directories {
         if found.versions.is_empty() && found.others.is_empty() {
             let path = path.display();
             let hint = lies_there(&at).map(|hint| format!("; {hint}")).unwrap_or_default();
+            // A number is no usual name: the whole directory may be one model's.
+            if version_of(&path.to_string()).is_ok() {
+                return Err(format!(
+                    "{} is the directory of one model, it seems, with {} as a version: name the one above it as the repository",
+                    root.display(),
+                    path
+                ));
+            }
             return Err(format!(
                 "{path} has no directory per version: put the model at {path}/1/{MODEL_FILE}{hint}"
             ));
@@ -296,6 +315,9 @@ fn name_of(path: &Path) -> Result<ModelName, String> {
 pub(super) fn lies_there(directory: &Path) -> Option<String> {
     let files = fs::read_dir(directory).ok()?.flatten().take(COMPANIONS_MAX);
     let names: BTreeSet<_> = files.map(|file| file.file_name().to_string_lossy().into_owned()).collect();
+    if names.iter().filter(|name| is_gguf(name)).count() > 1 {
+        return Some("several GGUF files lie there, and one is wanted".to_owned());
+    }
     if let Some(model) = names.iter().find(|name| is_model(name)) {
         return Some(format!("{model:?} lies there"));
     }

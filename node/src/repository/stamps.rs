@@ -11,6 +11,8 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use crate::digest::Sha256;
+
 /// Most files of a version that are looked at, and how deep below its directory. Models with external data have some
 /// hundred files.
 const FILES_MAX: usize = 4096;
@@ -52,6 +54,22 @@ impl Stamps {
         let mut stamps = BTreeMap::clone(&self.0);
         add_directory(&mut stamps, root, &root.join(place), DEPTH_MAX);
         Self(Arc::new(stamps))
+    }
+
+    /// The files.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.0.keys().map(PathBuf::as_path)
+    }
+
+    /// Names the files as they are, for a later start.
+    pub(crate) fn digest(&self) -> String {
+        let mut hash = Sha256::new();
+        for (path, Stamp { modified_ns, bytes, .. }) in self.0.iter() {
+            hash.update(path.as_os_str().as_encoded_bytes());
+            hash.update(&modified_ns.to_le_bytes());
+            hash.update(&bytes.to_le_bytes());
+        }
+        hash.finish()
     }
 
     /// The size of all files together.

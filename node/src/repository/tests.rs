@@ -44,6 +44,35 @@ fn both_layouts_are_models_and_numbers_sort_as_numbers() {
 }
 
 #[test]
+fn a_file_of_llama_cpp_is_a_model_wherever_it_lies_alone() {
+    let files = [
+        "talk.gguf",
+        "chat/Chat-Q8_0.gguf",
+        "tell/2/any.gguf",
+        "weld.onnx",
+        "weld.gguf",
+        "two/a.gguf",
+        "two/b.gguf",
+    ];
+    let home = Home::with(&files);
+    let mut scan = home.scan();
+    assert_eq!(versions(&scan), [id("chat", 1), id("talk", 1), id("tell", 2), id("two", 1), id("weld", 1)]);
+    assert!(scan.refused.is_empty(), "beside weld.onnx lies what it was made of: {:?}", scan.refused);
+    for (name, version, file, shared) in [
+        ("talk", 1, "talk.gguf", "version/model.gguf"),
+        ("chat", 1, "chat/Chat-Q8_0.gguf", "version/Chat-Q8_0.gguf"),
+        ("tell", 2, "tell/2/any.gguf", "version/any.gguf"),
+    ] {
+        let id = id(name, version);
+        assert!(scan.files(&id).unwrap().model.ends_with(file), "{name}");
+        scan.look_at(&id.name, [id.version]);
+        assert!(scan.version_files(&id).unwrap().files.contains_key(shared), "{name}");
+    }
+    let reason = scan.files(&id("two", 1)).unwrap_err();
+    assert!(reason.contains("several GGUF files lie there, and one is wanted"), "{reason}");
+}
+
+#[test]
 fn every_version_has_the_settings_of_the_model_however_it_lies() {
     let home = Home::with(&["weld.onnx", "weld/2/model.onnx", "press/1/model.onnx"]);
     home.put("weld.toml", "versions = \"all\"\n");

@@ -1,14 +1,11 @@
 //! What can go wrong, each with what happened, why, and what to do.
 
-use std::{io, path::PathBuf, time::Duration};
+use lineside_install::{InstallFailure, cache_directory};
 
 use super::{
-    Origin, cache,
+    Origin,
     pin::{self, Build},
 };
-
-/// Why there is no cache directory.
-pub(super) const NO_CACHE: &str = "neither LINESIDE_CACHE nor XDG_CACHE_HOME nor HOME is set";
 
 /// A place that had no usable library.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,122 +78,28 @@ impl NotFound {
 
 /// The library could not be installed. The cache is as it was before.
 #[derive(Debug, thiserror::Error)]
-pub enum InstallError {
-    /// This user has no cache directory. Nothing was tried.
-    #[error("there is no directory to install ONNX Runtime in")]
-    NoCache,
-    /// No wheel fits this binary. Nothing was tried.
-    #[error("there is no ONNX Runtime to install for {0}")]
-    NoPlatform(String),
-    /// The machine has no Python. Nothing was tried.
-    #[error("ONNX Runtime cannot be installed without Python")]
-    NoPython,
-    /// Python has no pip. Nothing was tried.
-    #[error("ONNX Runtime cannot be installed without pip")]
-    NoPip {
-        /// What Python said.
-        said: String,
-    },
-    /// The cache cannot be written. Another directory can help.
-    #[error("ONNX Runtime cannot be stored in {path}", path = .path.display())]
-    Cache {
-        /// What could not be made or written.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// The disk is full. Another try can help when there is room.
-    #[error("there is no room for ONNX Runtime in {path}", path = .path.display())]
-    DiskFull {
-        /// The directory that has no room.
-        path: PathBuf,
-    },
-    /// Another process has been installing for too long. It may still succeed.
-    #[error("another process is still installing ONNX Runtime")]
-    Busy {
-        /// How long was waited.
-        waited: Duration,
-    },
-    /// No package index was reached. Another try can help.
-    #[error("ONNX Runtime cannot be downloaded: no package index can be reached")]
-    Offline {
-        /// What pip said.
-        said: String,
-    },
-    /// The package index does not have the version. Another index would.
-    #[error("the package index does not have onnxruntime {}", pin::VERSION)]
-    NoVersion {
-        /// What pip said.
-        said: String,
-    },
-    /// What came is not what was expected; it was deleted.
-    #[error("the downloaded ONNX Runtime is not the expected one and was thrown away")]
-    WrongFile {
-        /// Which hash differs.
-        said: String,
-    },
-    /// A step took too long and was stopped. Another try can help.
-    #[error("installing ONNX Runtime took too long")]
-    Late {
-        /// Which step, and how long it had.
-        said: String,
-    },
-    /// pip failed for another reason.
-    #[error("pip cannot download ONNX Runtime")]
-    Pip {
-        /// What pip said.
-        said: String,
-    },
-    /// The wheel could not be unpacked.
-    #[error("the downloaded ONNX Runtime cannot be unpacked")]
-    Unpack {
-        /// What Python said.
-        said: String,
-    },
-}
+#[error(transparent)]
+pub struct InstallError(#[from] lineside_install::InstallError);
 
 impl InstallError {
+    pub(super) fn new(failure: InstallFailure) -> Self {
+        Self(lineside_install::InstallError { package: &pin::PACKAGE, failure })
+    }
+
+    /// What happened, for programs.
+    pub const fn failure(&self) -> &InstallFailure {
+        &self.0.failure
+    }
+
     /// The reason, as far as it is not said already.
     pub fn why(&self) -> String {
-        match self {
-            Self::NoCache => NO_CACHE.to_owned(),
-            Self::NoPlatform(_) => {
-                "it is made for Linux with glibc on x86_64 and aarch64, with CUDA on x86_64 only".to_owned()
-            }
-            Self::NoPython => "there is no python3 in PATH; its pip downloads the library".to_owned(),
-            Self::Cache { source, .. } => source.to_string(),
-            Self::DiskFull { .. } => {
-                "the disk is full; 70 MB are needed while it is installed, 630 MB with CUDA".to_owned()
-            }
-            Self::Busy { waited } => format!("it did not end within {} s", waited.as_secs()),
-            Self::NoPip { said }
-            | Self::Offline { said }
-            | Self::NoVersion { said }
-            | Self::WrongFile { said }
-            | Self::Late { said }
-            | Self::Pip { said }
-            | Self::Unpack { said } => said.clone(),
-        }
+        self.0.why()
     }
 
     /// What to do to get this build; the way by hand always works.
     pub fn remedy(&self, build: Build) -> String {
-        let first = match self {
-            Self::NoCache => "set LINESIDE_CACHE to a directory that can be written",
-            Self::NoPlatform(_) => return NO_WHEEL.to_owned(),
-            Self::NoPython => "install python3 and its pip",
-            Self::NoPip { .. } => "install pip (on Debian and Ubuntu: the package python3-pip)",
-            Self::Cache { .. } => "make it writable, or set LINESIDE_CACHE to another directory",
-            Self::DiskFull { .. } => "make room, or set LINESIDE_CACHE to a directory with more",
-            Self::Busy { .. } | Self::Late { .. } | Self::Unpack { .. } => "try again",
-            Self::Offline { .. } => "connect the machine, or tell its pip the proxy or mirror, and try again",
-            Self::NoVersion { .. } => "tell this machine's pip an index that has it",
-            Self::WrongFile { .. } => {
-                "find out which index or mirror this machine's pip uses, and who changed the file"
-            }
-            Self::Pip { .. } => "repair pip and try again",
-        };
-        format!("{first}; or {}", manual(build))
+        let first = self.0.remedy();
+        first.map_or_else(|| NO_WHEEL.to_owned(), |first| format!("{first}; or {}", manual(build)))
     }
 }
 
@@ -234,12 +137,16 @@ const NO_WHEEL: &str = "get or build libonnxruntime.so for this machine, and nam
 
 /// The way without us.
 fn manual(build: Build) -> String {
-    let directory = cache::of_process().map(|cache| cache::libraries(&cache, build));
-    pin::wheel(build).map_or_else(|| NO_WHEEL.to_owned(), |wheel| wheel.manual(directory))
+    let directory = cache_directory().map(|cache| pin::directory(&cache, build));
+    pin::wheel(build).map_or_else(|| NO_WHEEL.to_owned(), |wheel| pin::manual(&wheel, directory.as_deref()))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{io, path::PathBuf, time::Duration};
+
+    use lineside_install::NO_CACHE;
+
     use super::*;
 
     fn searched(origin: Origin, place: &str, why: &str) -> SearchedPlace {
@@ -277,21 +184,21 @@ mod tests {
         let said = || "it said so".to_owned();
         let path = || PathBuf::from("/cache");
         let all = [
-            InstallError::NoCache,
-            InstallError::NoPlatform("macos on aarch64".into()),
-            InstallError::NoPython,
-            InstallError::NoPip { said: said() },
-            InstallError::Cache { path: path(), source: io::ErrorKind::PermissionDenied.into() },
-            InstallError::DiskFull { path: path() },
-            InstallError::Busy { waited: Duration::from_secs(1) },
-            InstallError::Offline { said: said() },
-            InstallError::NoVersion { said: said() },
-            InstallError::WrongFile { said: said() },
-            InstallError::Late { said: said() },
-            InstallError::Pip { said: said() },
-            InstallError::Unpack { said: said() },
+            InstallFailure::NoCache,
+            InstallFailure::NoPlatform("macos on aarch64".into()),
+            InstallFailure::NoPython,
+            InstallFailure::NoPip { said: said() },
+            InstallFailure::Cache { path: path(), source: io::ErrorKind::PermissionDenied.into() },
+            InstallFailure::DiskFull { path: path() },
+            InstallFailure::Busy { waited: Duration::from_secs(1) },
+            InstallFailure::Offline { said: said() },
+            InstallFailure::NoVersion { said: said() },
+            InstallFailure::WrongFile { said: said() },
+            InstallFailure::Late { said: said() },
+            InstallFailure::Pip { said: said() },
+            InstallFailure::Unpack { said: said() },
         ];
-        for error in all {
+        for error in all.map(InstallError::new) {
             let what = error.to_string();
             let why = error.why();
             let remedy = error.remedy(Build::Cpu);

@@ -14,13 +14,10 @@
 //!
 //! Everything here blocks its thread, within stated limits; call it before the network's runtime starts.
 
-mod cache;
 mod error;
 mod header;
 mod install;
 mod pin;
-mod process;
-mod python;
 mod search;
 
 use std::{
@@ -28,9 +25,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use cache::CACHE_VARIABLE;
 pub use error::{EnsureError, InstallError, NotFound, SearchedPlace};
 pub use header::Unusable;
+pub use lineside_install::CACHE_VARIABLE;
+pub use lineside_install::InstallFailure;
 pub use pin::{Build, VERSION};
 pub use search::{LIBRARY_VARIABLE, SearchPaths};
 

@@ -1,13 +1,11 @@
 //! Which wheel is installed: one version, one file per processor and build, with its hashes.
 //!
-//! To take a newer version, change [`VERSION`], download the wheels as [`Wheel::arguments`] does, and write down
-//! their hashes, lengths, and those of the libraries inside.
+//! To take a newer version, change [`VERSION`], download the wheels as [`manual`] says, and write down their hashes,
+//! lengths, and those of the libraries inside.
 
-use std::{
-    ffi::OsString,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::path::{Path, PathBuf};
+
+use lineside_install::{Package, PackageFile, Wheel};
 
 /// The version of ONNX Runtime that is installed where none is found.
 pub const VERSION: &str = "1.32.0";
@@ -19,12 +17,6 @@ const PYTHON: (&str, &str) = ("3.12", "cp312");
 /// The C library that the wheel needs at least, in the words of wheel names: glibc 2.28.
 const MANYLINUX: &str = "manylinux_2_28";
 
-/// The slowest line that a download is waited for on.
-const BYTES_PER_SECOND_MIN: u64 = 50_000;
-
-/// How long any download may take.
-const PATIENCE_MIN: Duration = Duration::from_secs(600);
-
 /// A build of ONNX Runtime, by what it computes with beside the CPU.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Build {
@@ -35,34 +27,33 @@ pub enum Build {
     Cuda,
 }
 
-impl Build {
-    /// The package in the registry.
-    const fn package(self) -> &'static str {
-        match self {
-            Self::Cpu => "onnxruntime",
-            Self::Cuda => "onnxruntime-gpu",
-        }
-    }
-}
+/// What is told of it.
+pub(super) static PACKAGE: Package = Package {
+    title: "ONNX Runtime",
+    kind: "library",
+    name: "onnxruntime",
+    version: VERSION,
+    platforms: "it is made for Linux with glibc on x86_64 and aarch64, with CUDA on x86_64 only",
+    room: "70 MB are needed while it is installed, 630 MB with CUDA",
+};
 
-/// A file in the registry, and the libraries inside.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Wheel {
-    pub(super) build: Build,
+/// A published wheel, and the libraries inside.
+struct Published {
+    build: Build,
     /// The processor, as both Rust and wheel names call it.
-    pub(super) machine: &'static str,
+    machine: &'static str,
     /// SHA-256 of the wheel.
-    pub(super) sha256: &'static str,
-    /// Length of the wheel, for progress only.
-    pub(super) bytes: u64,
+    sha256: &'static str,
+    /// Length of the wheel.
+    bytes: u64,
     /// SHA-256 of the library.
-    pub(super) library_sha256: &'static str,
+    library_sha256: &'static str,
     /// The execution providers that the library loads from files beside it, and their SHA-256.
-    pub(super) providers: &'static [(&'static str, &'static str)],
+    providers: &'static [(&'static str, &'static str)],
 }
 
-const WHEELS: [Wheel; 3] = [
-    Wheel {
+const WHEELS: [Published; 3] = [
+    Published {
         build: Build::Cpu,
         machine: "x86_64",
         sha256: "99e1074c4b2197accd5073052a465361be17b89c093b8ffb6e6bd8f986c52df8",
@@ -70,7 +61,7 @@ const WHEELS: [Wheel; 3] = [
         library_sha256: "6c1585d1bbf45b0712ea4a21b705c5fcb4ba04ff2e30f1fbf81a49faf658638f",
         providers: &[],
     },
-    Wheel {
+    Published {
         build: Build::Cpu,
         machine: "aarch64",
         sha256: "e36c187006e7a7c8b8d6d57f1a209dd63f52430dca6c282b177718ad6b841054",
@@ -78,7 +69,7 @@ const WHEELS: [Wheel; 3] = [
         library_sha256: "49852228a93995158b2a813d4df487d47a1b76b0eaa894507ef49e91b6d7954a",
         providers: &[],
     },
-    Wheel {
+    Published {
         build: Build::Cuda,
         machine: "x86_64",
         sha256: "09637f3e38a1addc308dec5ef825a36eeb786e9615f45ec76aa29909df5cdd36",
@@ -118,9 +109,13 @@ pub(super) fn platform(build: Build) -> String {
 }
 
 /// The wheel with this build for this binary's platform, if there is one.
-pub(super) fn wheel(build: Build) -> Option<&'static Wheel> {
+pub(super) fn wheel(build: Build) -> Option<Wheel> {
     let glibc = cfg!(all(target_os = "linux", target_env = "gnu"));
-    WHEELS.iter().find(|wheel| glibc && wheel.build == build && wheel.machine == std::env::consts::ARCH)
+    let machine = std::env::consts::ARCH;
+    WHEELS
+        .iter()
+        .find(|wheel| glibc && wheel.build == build && wheel.machine == machine)
+        .map(Published::wheel)
 }
 
 /// The library's file name, in the wheel and in the cache.
@@ -128,92 +123,62 @@ pub(super) fn library_name() -> String {
     format!("libonnxruntime.so.{VERSION}")
 }
 
-/// Where a library lies in the wheel.
-pub(super) fn in_wheel(library: &str) -> String {
-    format!("onnxruntime/capi/{library}")
+/// The directory with the library, in a cache: by processor, as a home may be shared by unlike machines.
+pub(super) fn directory(cache: &Path, build: Build) -> PathBuf {
+    let machine = std::env::consts::ARCH;
+    cache.join("onnxruntime").join(match build {
+        Build::Cpu => machine.to_owned(),
+        Build::Cuda => format!("{machine}-cuda"),
+    })
 }
 
-impl Wheel {
-    pub(super) fn name(&self) -> String {
+impl Published {
+    fn wheel(&self) -> Wheel {
         let (_, abi) = PYTHON;
-        let package = self.build.package().replace('-', "_");
-        format!("{package}-{VERSION}-{abi}-{abi}-{MANYLINUX}_{}.whl", self.machine)
-    }
-
-    /// The files that are taken out of the wheel, with their SHA-256. The library is the last: where it is, all are.
-    pub(super) fn files(&self) -> impl Iterator<Item = (String, &'static str)> {
-        let providers = self.providers.iter().map(|(name, sha256)| ((*name).to_owned(), *sha256));
-        providers.chain([(library_name(), self.library_sha256)])
-    }
-
-    /// Room that the cache's disk must have: for the wheel twice, as pip copies it, or for the wheel and its files.
-    pub(super) const fn room(&self) -> u64 {
-        self.bytes / 2 * 5
-    }
-
-    /// How long the download may take.
-    pub(super) fn patience(&self) -> Duration {
-        PATIENCE_MIN.max(Duration::from_secs(self.bytes / BYTES_PER_SECOND_MIN))
-    }
-
-    /// What a requirements file says, so that pip takes this file and no other.
-    pub(super) fn requirement(&self) -> String {
-        format!("{}=={VERSION} --hash=sha256:{}\n", self.build.package(), self.sha256)
-    }
-
-    /// The arguments for pip: fetch the wheel of the requirements file into a directory.
-    ///
-    /// Where from is pip's business: the machine's own index, mirror, proxy and certificates count.
-    pub(super) fn arguments(&self, requirements: &Path, into: &Path) -> Vec<OsString> {
-        let (python, abi) = PYTHON;
         let platform = format!("{MANYLINUX}_{}", self.machine);
-        let fixed =
-            ["download", "--quiet", "--no-input", "--disable-pip-version-check", "--progress-bar", "off"];
-        // Two more tries bear a weak line, and a machine without a network knows it soon.
-        let bounded = ["--retries", "2"];
-        let exact = ["--no-deps", "--only-binary", ":all:", "--require-hashes", "--implementation", "cp"];
-        let mut arguments: Vec<OsString> =
-            [&fixed[..], &bounded, &exact].concat().into_iter().map(Into::into).collect();
-        arguments
-            .extend(["--python-version", python, "--abi", abi, "--platform", &platform].map(OsString::from));
-        let paths = [("--dest", into), ("--requirement", requirements)];
-        arguments.extend(paths.into_iter().flat_map(|(flag, path)| [flag.into(), path.into()]));
-        arguments
+        let file = |name: String, sha256| {
+            let member = format!("onnxruntime/capi/{name}");
+            PackageFile { member, name, sha256, is_executable: false }
+        };
+        let providers = self.providers.iter().map(|(name, sha256)| file((*name).to_owned(), *sha256));
+        Wheel {
+            package: &PACKAGE,
+            build: (self.build == Build::Cuda).then_some("onnxruntime-gpu"),
+            python: PYTHON,
+            tags: format!("{abi}-{abi}-{platform}"),
+            platform,
+            sha256: self.sha256,
+            bytes: self.bytes,
+            // For the wheel twice, as pip copies it, or for the wheel and its files.
+            room: self.bytes / 2 * 5,
+            files: providers.chain([file(library_name(), self.library_sha256)]).collect(),
+        }
     }
+}
 
-    /// What a person does on a machine with a network, to bring the library here.
-    pub(super) fn manual(&self, directory: Option<PathBuf>) -> String {
-        let (python, _) = PYTHON;
-        let library = library_name();
-        let target = directory.map_or_else(
-            || "a file of your choice, and name it with --onnxruntime".to_owned(),
-            |directory| format!("{}/ (or name it with --onnxruntime)", directory.display()),
-        );
-        format!(
-            "by hand, with a machine that has a network:\n\
-             1. python3 -m pip download --no-deps --only-binary :all: --python-version {python} --platform \
-             {MANYLINUX}_{} {}=={VERSION}\n\
-             2. python3 -m zipfile -e {} unpacked\n\
-             3. copy unpacked/{} to {target}",
-            self.machine,
-            self.build.package(),
-            self.name(),
-            in_wheel(match self.build {
-                Build::Cpu => &library,
-                Build::Cuda => "libonnxruntime*",
-            }),
-        )
-    }
+/// What a person does on a machine with a network, to bring the library here.
+pub(super) fn manual(wheel: &Wheel, directory: Option<&Path>) -> String {
+    let target = directory.map_or_else(
+        || "a file of your choice, and name it with --onnxruntime".to_owned(),
+        |directory| format!("{}/ (or name it with --onnxruntime)", directory.display()),
+    );
+    // The one for GPUs loads others from beside it.
+    let library = if wheel.files.len() > 1 { "libonnxruntime*".to_owned() } else { library_name() };
+    wheel.manual(&format!("onnxruntime/capi/{library}"), &target)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn wheels() -> [Wheel; 3] {
+        WHEELS.each_ref().map(Published::wheel)
+    }
+
     #[test]
     fn the_hashes_are_written_as_pip_writes_them() {
-        for wheel in &WHEELS {
-            for hash in wheel.files().map(|(_, sha256)| sha256).chain([wheel.sha256]) {
+        for wheel in wheels() {
+            for hash in wheel.files.iter().map(|file| file.sha256).chain([wheel.sha256]) {
                 assert_eq!(hash.len(), 64);
                 assert!(hash.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')));
             }
@@ -221,44 +186,30 @@ mod tests {
     }
 
     #[test]
-    fn pip_is_told_one_file_and_where_it_goes_and_no_host() {
-        let [wheel, ..] = &WHEELS;
-        let arguments = wheel.arguments(Path::new("/w/requirements.txt"), Path::new("/w/wheel"));
-        let line = arguments.iter().map(|argument| argument.to_str().unwrap()).collect::<Vec<_>>().join(" ");
-        assert_eq!(
-            line,
-            "download --quiet --no-input --disable-pip-version-check --progress-bar off --retries 2 --no-deps \
-             --only-binary :all: --require-hashes --implementation cp --python-version 3.12 --abi cp312 --platform \
-             manylinux_2_28_x86_64 --dest /w/wheel --requirement /w/requirements.txt"
-        );
-        assert!(!line.contains("://") && !wheel.requirement().contains("://"));
-        assert_eq!(wheel.requirement(), format!("onnxruntime==1.32.0 --hash=sha256:{}\n", wheel.sha256));
-        assert_eq!(wheel.name(), "onnxruntime-1.32.0-cp312-cp312-manylinux_2_28_x86_64.whl");
-    }
-
-    #[test]
-    fn a_large_wheel_has_more_time_and_room() {
-        let [cpu, _, cuda] = &WHEELS;
-        assert_eq!(cpu.patience(), PATIENCE_MIN);
-        assert!(cuda.patience() > Duration::from_secs(5000));
+    fn the_library_comes_last_and_has_room() {
+        let [cpu, _, cuda] = wheels();
+        assert_eq!(cpu.name(), "onnxruntime-1.32.0-cp312-cp312-manylinux_2_28_x86_64.whl");
         assert_eq!(cuda.name(), "onnxruntime_gpu-1.32.0-cp312-cp312-manylinux_2_28_x86_64.whl");
+        for wheel in [&cpu, &cuda] {
+            assert_eq!(wheel.files.last().unwrap().name, "libonnxruntime.so.1.32.0");
+        }
         // Its largest library has 282 MB.
-        assert!(cuda.room() > cuda.bytes + 317_000_000);
+        assert!(cuda.room > cuda.bytes + 317_000_000);
     }
 
     #[test]
     fn the_manual_steps_name_the_wheel_the_file_and_the_place() {
-        let [_, wheel, cuda] = &WHEELS;
-        let steps = wheel.manual(Some("/var/cache/lineside/onnxruntime/aarch64".into()));
+        let [_, wheel, cuda] = wheels();
+        let steps = manual(&wheel, Some(Path::new("/var/cache/lineside/onnxruntime/aarch64")));
         for part in [
-            "manylinux_2_28_aarch64 onnxruntime==1.32.0\n",
+            "--python-version 3.12 --platform manylinux_2_28_aarch64 onnxruntime==1.32.0\n",
             "onnxruntime-1.32.0-cp312-cp312-manylinux_2_28_aarch64.whl",
             "onnxruntime/capi/libonnxruntime.so.1.32.0 to /var/cache/lineside/onnxruntime/aarch64/",
         ] {
             assert!(steps.contains(part), "{part} in {steps}");
         }
-        assert!(wheel.manual(None).contains("--onnxruntime"));
-        let steps = cuda.manual(None);
+        assert!(manual(&wheel, None).contains("--onnxruntime"));
+        let steps = manual(&cuda, None);
         assert!(
             steps.contains("onnxruntime-gpu==1.32.0\n") && steps.contains("capi/libonnxruntime* to"),
             "{steps}"

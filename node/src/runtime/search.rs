@@ -8,9 +8,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use lineside_install::{NO_CACHE, cache_directory, find_python_package};
+
 use super::{
-    NotFound, Origin, RuntimeLibrary, SearchedPlace, cache, error::NO_CACHE, header, pin::Build,
-    python::Tools,
+    NotFound, Origin, RuntimeLibrary, SearchedPlace, header,
+    pin::{self, Build},
 };
 
 /// The variable that names the library; the same that the `ort` crate reads.
@@ -48,7 +50,7 @@ impl SearchPaths {
             named: explicit.map(Path::to_owned),
             variable: variable(LIBRARY_VARIABLE).map(PathBuf::from),
             binary: binary.and_then(|binary| binary.parent().map(Path::to_owned)),
-            cache: cache::of_process(),
+            cache: cache_directory(),
             python: true,
             system: system_directories(variable("LD_LIBRARY_PATH").as_deref(), &loader_settings(), machine),
         }
@@ -59,7 +61,10 @@ impl SearchPaths {
     /// # Errors
     /// The named path is not usable, or no place has a library.
     pub fn find(&self) -> Result<RuntimeLibrary, NotFound> {
-        self.search(|| Tools::default().package())
+        self.search(|| {
+            let places = find_python_package("onnxruntime")?;
+            Ok(places.iter().map(|place| place.join("capi")).collect())
+        })
     }
 
     /// The search; `python` is asked only when everything before had nothing, as that takes a process.
@@ -74,7 +79,7 @@ impl SearchPaths {
         }
         let mut search = Search::default();
         // Only somebody who asked for it has the build for GPUs: it comes before what the package brought.
-        let cuda = self.cache.as_ref().map(|cache| cache::libraries(cache, Build::Cuda));
+        let cuda = self.cache.as_ref().map(|cache| pin::directory(cache, Build::Cuda));
         let cuda = cuda.filter(|directory| directory.is_dir());
         if let Some(found) = cuda.and_then(|directory| search.look(Origin::Cache, &directory)) {
             return Ok(search.found(found));
@@ -82,7 +87,7 @@ impl SearchPaths {
         let near = self.binary.as_ref().and_then(|binary| search.look(Origin::BesideBinary, binary));
         let found = near
             .or_else(|| match &self.cache {
-                Some(cache) => search.look(Origin::Cache, &cache::libraries(cache, Build::Cpu)),
+                Some(cache) => search.look(Origin::Cache, &pin::directory(cache, Build::Cpu)),
                 None => search.note(Origin::Cache, &"", &NO_CACHE),
             })
             .or_else(|| if self.python { search.look_in_python(python()) } else { None })
@@ -270,7 +275,7 @@ mod tests {
             for name in ["bin", "python/capi", "usr/local/lib", "usr/lib"] {
                 fs::create_dir_all(at(name)).unwrap();
             }
-            fs::create_dir_all(cache::libraries(&at("cache"), Build::Cpu)).unwrap();
+            fs::create_dir_all(pin::directory(&at("cache"), Build::Cpu)).unwrap();
             Self { root, places }
         }
 

@@ -26,9 +26,6 @@ const BYTES_MAX: u64 = 256 << 30;
 /// read from.
 const MEMORY_MARKER: &str = "_ORT_MEM_ADDR_";
 
-/// What is read at once for a hash.
-const CHUNK_BYTES: usize = 256 << 10;
-
 /// A tensor's weights in another file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct External {
@@ -63,20 +60,9 @@ impl Weights {
     /// Reads the file for its hash.
     pub(super) fn hash(&self, directory: &Path) -> Result<String, ScanError> {
         let path = directory.join(&self.path);
-        let read = || -> io::Result<String> {
-            let mut file = self.open(&path)?;
-            let mut hash = Sha256::new();
-            let mut chunk = vec![0; CHUNK_BYTES];
-            loop {
-                match file.read(&mut chunk) {
-                    Ok(0) => return Ok(hash.finish()),
-                    Ok(read) => hash.update(&chunk[..read]),
-                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    Err(error) => return Err(error),
-                }
-            }
-        };
-        read().map_err(|error| ScanError::Unreadable { path: path.clone(), error })
+        self.open(&path)
+            .and_then(Sha256::of_file)
+            .map_err(|error| ScanError::Unreadable { path: path.clone(), error })
     }
 
     /// Opens the file that was looked at, or none: whatever took its place meanwhile was not.

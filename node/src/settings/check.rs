@@ -51,6 +51,7 @@ impl Settings {
     /// The first key that does not, and why.
     pub(crate) fn check(&self, signature: Option<&Signature>) -> Result<(), SettingError> {
         self.check_versions()?;
+        self.check_place()?;
         self.check_numbers()?;
         self.check_batching()?;
         self.check_queue()?;
@@ -61,6 +62,14 @@ impl Settings {
         match (&self.declared, signature) {
             (Some(declared), Some(signature)) => declared.check(signature),
             _ => Ok(()),
+        }
+    }
+
+    fn check_place(&self) -> Result<(), SettingError> {
+        let is_legal = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '=' | ',' | ' ');
+        match self.place.find(|c| !is_legal(c)) {
+            None => Ok(()),
+            Some(_) => Err(SettingError::new("place", "write labels as \"line=4\", several with commas")),
         }
     }
 

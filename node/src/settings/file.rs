@@ -235,7 +235,10 @@ impl Folder {
         let parent = |path: &Path| path.parent().unwrap_or(&root).to_owned();
         // Settings beside a model's directory are those of the versions in it.
         let directory = directory_of(settings).is_none().then(|| root.join(settings.with_extension("")));
+        // Those of one version lie in its directory, and the model's files above it.
+        let above = directory_of(settings).and_then(directory_of).map(|above| root.join(above));
         let places = [parent(model)].into_iter().chain(directory).chain([parent(&root.join(settings))]);
+        let places = places.chain(above);
         Ok(Self { places: places.collect(), root })
     }
 

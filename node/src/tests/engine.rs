@@ -301,16 +301,20 @@ fn an_optimised_model_is_kept_and_computes_the_same_and_a_damaged_one_is_made_ag
     assert_eq!(kept(&home), first, "what is kept is used, not made again");
 
     for file in ["model.onnx", "weights.bin"] {
-        let file = first[0].0.join(file);
-        let whole = fs::read(&file).unwrap();
+        let place = || kept(&home)[0].0.join(file);
+        let whole = fs::read(place()).unwrap();
         let mut damaged = whole.clone();
         damaged[whole.len() / 2] ^= 0x10;
         for broken in [&damaged[..], &whole[..whole.len() - 1], b""] {
-            fs::write(&file, broken).unwrap();
+            fs::write(place(), broken).unwrap();
             assert_eq!(judge(&options), plain);
-            assert_eq!(fs::read(&file).unwrap(), whole);
+            // ONNX Runtime fills gaps between weights with any bytes, so what is made again may differ.
+            let again = kept(&home);
+            assert_ne!(fs::read(place()).unwrap(), broken);
+            assert_eq!(judge(&options), plain);
+            assert_eq!(kept(&home), again, "it is whole");
         }
-        fs::remove_file(&file).unwrap();
+        fs::remove_file(place()).unwrap();
         assert_eq!(judge(&options), plain);
     }
     assert_eq!(kept(&home).len(), 1);

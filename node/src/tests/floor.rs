@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use crate::{ModelControl, Node, NodeConfig, engine::Engine};
+use crate::{ClusterModels, ModelControl, Node, NodeConfig, engine::Engine};
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -47,8 +47,12 @@ pub(super) fn config(models: &Path, sessions: usize, queue_max: usize) -> NodeCo
         on_demand: false,
         memory_max: None,
         trial: None,
+        schema_trial: None,
         isolation: None,
         cache: None,
+        cluster: ClusterModels::default(),
+        rollouts: None,
+        load_check: None,
     }
 }
 

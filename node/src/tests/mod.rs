@@ -11,13 +11,15 @@ mod graph;
 #[cfg(target_os = "linux")]
 pub(crate) mod idle;
 mod isolation;
+mod load_check;
 mod onnx;
 mod overload;
 mod reload;
+mod rollouts;
 mod safety;
 mod sequences;
 mod tasks;
-mod trials;
+pub(crate) mod trials;
 mod workshop;
 
 mod stories;

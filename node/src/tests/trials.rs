@@ -16,7 +16,7 @@ use super::{
     onnx::{library, models},
 };
 use crate::{
-    Node, NodeConfig,
+    Node, NodeConfig, SchemaTrial,
     repository::Files,
     scan::ScannedModel,
     trial::{Subject, TrialConfig, TrialResult, child, try_out},
@@ -36,6 +36,12 @@ fn the_other_side() {
     if std::env::var_os(CHILD).is_some() {
         child(io::stdin(), io::stdout()).unwrap();
     }
+}
+
+/// A real child, for schemas.
+pub(crate) fn schema_trial() -> SchemaTrial {
+    let TrialConfig { program, arguments, .. } = real(PATIENCE, GIB);
+    SchemaTrial { program, arguments }
 }
 
 /// A real child.
@@ -71,7 +77,12 @@ impl Bench {
         let path = home.path().join("x.onnx");
         fs::write(&path, model).unwrap();
         let scanned = ScannedModel { sha256: "5".repeat(64), ..ScannedModel::default() };
-        Self { home, files: Files { model: path, settings: "x.toml".into() }, scanned }
+        let repository = home.path().to_owned();
+        Self {
+            home,
+            files: Files { repository, model: path, settings: "x.toml".into(), checked: None },
+            scanned,
+        }
     }
 
     fn try_out(

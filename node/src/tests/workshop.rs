@@ -1,4 +1,4 @@
-//! An engine that does as the model file says: `echo`, `hold`, `panic`, `hold to open`, anything else is no model.
+//! An engine that does as the model file says: `echo`, `hold`, `fail`, `panic`, `hold to open`, anything else is no model.
 
 use std::{
     fs,
@@ -137,7 +137,7 @@ impl Tools {
             |name: &str| TensorSpec { name: name.to_owned(), datatype: Datatype::Fp32, shape: vec![-1] };
         let signature = Signature { inputs: vec![spec("x")], outputs: vec![spec("y")] };
         match does.as_str() {
-            "echo" | "hold" | "panic" => {}
+            "echo" | "hold" | "panic" | "fail" => {}
             "hold to open" => _ = self.0.hold(None, |state| state.opening += 1),
             "panic to open" => panic!("a defect in the engine"),
             other => return Err(OpenError::NotAModel(other.to_owned())),
@@ -206,6 +206,7 @@ impl Session for Lathe {
                 }
             }
             "panic" => panic!("a defect in the engine"),
+            "fail" => return Err(RunError::Failed("it always fails".to_owned())),
             _ => self.bench.state.lock().unwrap().begun += 1,
         }
         Ok(vec![Tensor { name: "y".to_owned(), ..inputs[0].clone() }])

@@ -5,19 +5,22 @@ use std::{
     num::NonZeroUsize,
     path::Path,
     thread,
-    time::Duration,
 };
 
-use rustix::process::{Resource, Rlimit, Signal, nice, set_parent_process_death_signal, setrlimit};
+use rustix::process::{Signal, nice, set_parent_process_death_signal};
 
-use super::{Finding, LINE_BYTES_MAX, Order, TrialResult, messages};
+use super::{Finding, Order, TrialResult, messages};
 use crate::{
     engine::{Engine as _, MESSAGE_CHARS_MAX, OnnxRuntime, Options, STACK_BYTES, clipped, guarded},
-    generate::{self, Generator, GeneratorConfig, folder_of},
+    generate::{self, GRAMMAR_MARK, Generator, GeneratorConfig, folder_of, prepare_grammar},
     measure::{measure, warm_up},
-    memory::{resident_bytes, written_bytes},
+    memory::resident_bytes,
     settings::{Settings, Source},
+    subprocess::limit_itself,
 };
+
+/// Longest order, in bytes: a grammar. One to try a model has some paths.
+const ORDER_BYTES_MAX: u64 = 512 << 10;
 
 /// How far it stands back behind what serves.
 const NICENESS: i32 = 10;
@@ -34,7 +37,10 @@ const CPU: &str = "cpu";
 
 pub(super) fn run(input: impl Read, mut output: impl Write) -> io::Result<()> {
     let mut line = Vec::new();
-    input.take(LINE_BYTES_MAX as u64).read_to_end(&mut line)?;
+    input.take(ORDER_BYTES_MAX).read_to_end(&mut line)?;
+    if let Some(order) = line.strip_prefix(GRAMMAR_MARK) {
+        return prepare_grammar(order, output);
+    }
     let order: Order = serde_json::from_slice(&line)?;
     // With the node goes the trial. Where the system cannot promise that, the limit on its time ends it.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
@@ -88,7 +94,7 @@ fn carry_out(order: &Order) -> Result<TrialResult, String> {
 /// take is reserved at once, and would count as taken.
 fn try_text(folder: &Path, order: &Order, settings: &Settings) -> Result<TrialResult, String> {
     let before = resident_bytes();
-    let config = generate::config(&order.library, settings);
+    let config = generate::config(&order.library, settings, None);
     let config = GeneratorConfig { rows: NonZeroUsize::MIN, context_max: Some(TRIAL_TOKENS), ..config };
     let generator = Generator::open(folder, &config).map_err(|error| error.to_string())?;
     let taken = before.zip(resident_bytes()).map(|(before, after)| after.saturating_sub(before));
@@ -97,31 +103,18 @@ fn try_text(folder: &Path, order: &Order, settings: &Settings) -> Result<TrialRe
 }
 
 fn limit(order: &Order, settings: &Settings) -> io::Result<()> {
-    let both = |value: u64| Rlimit { current: Some(value), maximum: Some(value) };
-    setrlimit(Resource::Core, both(0))?;
-    // The first is a signal that says what it is, the second one that means anything.
-    let seconds = cpu_seconds(order.time_max);
-    setrlimit(Resource::Cpu, Rlimit { current: Some(seconds), maximum: Some(seconds.saturating_add(1)) })?;
-    if settings.execution.providers.iter().all(|provider| provider == CPU) {
-        // What it may write to, and not its addresses: allocators reserve gibibytes of those and use a few. What this
-        // process had before it began is not the model's.
-        let own = written_bytes().unwrap_or_default();
-        setrlimit(Resource::Data, both(own.saturating_add(order.memory_max)))?;
-    }
+    let is_own_memory = settings.execution.providers.iter().all(|provider| provider == CPU);
+    // The parent's clock decides; this ends a process whose parent cannot.
+    let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    limit_itself(order.time_max, cores, is_own_memory.then_some(order.memory_max))?;
     // Less would do no harm.
     let _ = nice(NICENESS);
     Ok(())
 }
 
-/// The parent's clock decides; this ends a trial whose parent cannot.
-fn cpu_seconds(time_max: Duration) -> u64 {
-    let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    time_max.as_secs().saturating_add(1).saturating_mul(cores)
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::LINE_BYTES_MAX, *};
 
     #[test]
     fn what_is_no_order_is_an_error_and_limits_nobody() {

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// The directory of the findings, in the node's cache.
-const DIRECTORY: &str = "trials";
+pub(crate) const DIRECTORY: &str = "trials";
 
 /// Most findings. Four times as many versions as a node serves; beyond, the oldest goes.
 const FINDINGS_MAX: usize = 256;

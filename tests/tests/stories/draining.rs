@@ -249,7 +249,7 @@ async fn who_may_not_decide_about_a_machine_hears_who_may_and_the_authoritys_mac
 }
 
 /// Copies a directory as the person at the machine would, for its owner alone.
-fn copy_private(from: &std::path::Path, to: &std::path::Path) {
+pub(crate) fn copy_private(from: &std::path::Path, to: &std::path::Path) {
     use std::{fs, os::unix::fs::PermissionsExt as _};
     fs::create_dir(to).unwrap();
     fs::set_permissions(to, fs::Permissions::from_mode(0o700)).unwrap();

@@ -2,8 +2,13 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use lineside_tests::{Addends, Floor, Http, HttpAnswer, PATIENCE, Plan, eventually};
+use lineside_client::{JobError, JobStatus, NewJob};
+use lineside_tests::{Addends, Floor, Http, HttpAnswer, PATIENCE, Plan, WrongClock, eventually};
 use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
 
 /// Jobs that a gateway takes before it is killed.
 const JOBS: usize = 1000;
@@ -114,12 +119,211 @@ async fn every_gateway_answers_for_every_job_while_its_keeper_is_there() {
 }
 
 #[tokio::test]
+async fn a_key_names_one_request_however_often_it_is_sent() {
+    let mut floor = Floor::empty(&["add"]).await;
+    floor.start(Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    floor.formed().await;
+    let path = "/v2/models/add/infer";
+    let named = [LATER, ("idempotency-key", "part-4711")];
+    let body = sum(1).to_string();
+    // While the first request is still being sent, nobody can say what it is.
+    let mut first = TcpStream::connect(floor.member("press").http_address()).await.unwrap();
+    let length = body.len();
+    let head = format!(
+        "POST {path} HTTP/1.1\r\nHost: line\r\nPrefer: respond-async\r\nIdempotency-Key: part-4711\r\n\
+         Content-Length: {length}\r\nExpect: 100-continue\r\n\r\n"
+    );
+    first.write_all(head.as_bytes()).await.unwrap();
+    let mut goes_on = [0; 25];
+    first.read_exact(&mut goes_on).await.unwrap();
+    assert_eq!(&goes_on, b"HTTP/1.1 100 Continue\r\n\r\n");
+    let mut http = floor.http("press");
+    let early = http.post(path, &named, body.as_bytes()).await.unwrap();
+    assert_eq!(
+        (early.status, &early.json()["code"]),
+        (409, &json!("REQUEST_IN_PROGRESS")),
+        "{}",
+        early.text()
+    );
+    first.write_all(body.as_bytes()).await.unwrap();
+    let mut taken = [0; 12];
+    first.read_exact(&mut taken).await.unwrap();
+    assert_eq!(&taken, b"HTTP/1.1 202");
+
+    let again = http.post(path, &named, body.as_bytes()).await.unwrap();
+    let id = again.header("location").unwrap().to_owned();
+    let other = http.post(path, &named, sum(2).to_string().as_bytes()).await.unwrap();
+    assert_eq!(
+        (other.status, &other.json()["code"]),
+        (422, &json!("IDEMPOTENCY_KEY_REUSED")),
+        "{}",
+        other.text()
+    );
+    floor.member_mut("press").kill();
+    floor.restart("press").await;
+    floor.formed().await;
+    let after = floor.http("press").post(path, &named, body.as_bytes()).await.unwrap();
+    assert_eq!(after.header("location"), Some(id.as_str()));
+}
+
+#[tokio::test]
+async fn files_and_batches_are_the_same_at_every_gateway() {
+    let mut floor = Floor::founded(&["add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    floor.join_all("press", [Plan::up("weld").set("jobs.disk_free_percent", 0)]).await;
+    let mut press = floor.http("press");
+    let mut weld = floor.http("weld");
+    let line = |number: usize| {
+        json!({"custom_id": number.to_string(), "url": "/v2/models/add/infer", "body": sum(number)})
+            .to_string()
+    };
+    let lines: Vec<_> = (0..300).map(line).collect();
+    let form = format!(
+        "--line\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a\"\r\n\r\n{}\r\n--line--\r\n",
+        lines.join("\n")
+    );
+    let media = [("content-type", "multipart/form-data; boundary=line")];
+    let file = weld.post("/v1/files", &media, form.as_bytes()).await.unwrap().json();
+    let new = json!({"input_file_id": file["id"], "endpoint": "/v2/models/add/infer"}).to_string();
+    let batch = press.post("/v1/batches", &[], new.as_bytes()).await.unwrap().json();
+    let path = format!("/v1/batches/{}", batch["id"].as_str().unwrap_or_else(|| panic!("{batch}")));
+    let done = eventually("the batch is done", 3 * PATIENCE, async || {
+        let batch = weld.get(&path).await.map_err(|error| error.to_string())?.json();
+        if batch["status"] == "completed" { Ok(batch) } else { Err(batch.to_string()) }
+    })
+    .await;
+    let output = format!("/v1/files/{}/content", done["output_file_id"].as_str().unwrap());
+    let answers = get(&mut weld, &output).await.text();
+    assert_eq!(answers.lines().count(), lines.len());
+    assert_eq!(get(&mut press, &output).await.text(), answers);
+
+    for http in [&mut press, &mut weld] {
+        let batches = get(http, "/v1/batches").await.json();
+        assert_eq!((&batches["data"][0]["id"], &batches["missing"]), (&batch["id"], &json!([])), "{batches}");
+        let files = get(http, "/v1/files").await.json();
+        assert_eq!(files["data"][0]["id"], file["id"], "{files}");
+    }
+    let own = format!("/v1/files/{}", file["id"].as_str().unwrap());
+    assert_eq!(press.delete(&own).await.unwrap().json()["deleted"], true);
+    assert_eq!(get(&mut weld, &own).await.status, 410);
+}
+
+#[tokio::test]
+async fn a_program_hands_in_a_job_goes_away_and_gets_its_answer() {
+    let mut floor = Floor::empty(&["add"]).await;
+    floor.start(Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    floor.formed().await;
+    let jobs = floor.client(&["press"]).await.jobs();
+    let job = jobs.submit(NewJob::new("add").input("a", [1.0]).input("b", [2.0]).priority(1)).await.unwrap();
+    // Another connection of the same program.
+    let sums: Value = jobs.result(&job.id).await.unwrap();
+    assert_eq!(sums["sum"], 3.0, "{sums}");
+    let wrong = jobs.submit(NewJob::new("add").input("a", [1.0])).await.unwrap();
+    let Err(JobError::Failed(failed)) = jobs.result::<Value>(&wrong.id).await else {
+        panic!("it lacks an input")
+    };
+    assert_eq!((failed.status, failed.attempts), (JobStatus::Failed, 1));
+
+    let latest = jobs.list(1, None).await.unwrap();
+    assert_eq!(latest.results[0].id, wrong.id);
+    let before = jobs.list_behind(&latest).await.unwrap().unwrap();
+    assert_eq!((before.results.len(), &before.results[0].id), (1, &job.id));
+    assert_eq!(jobs.list(9, Some(JobStatus::Failed)).await.unwrap().results.len(), 1);
+    let later = std::time::SystemTime::now() + Duration::from_secs(3600);
+    let waits =
+        jobs.submit(NewJob::new("add").input("a", [1.0]).input("b", [2.0]).not_before(later)).await.unwrap();
+    assert_eq!(jobs.cancel(&waits.id).await.unwrap().status, JobStatus::Canceled);
+    assert_eq!(jobs.retry(&waits.id).await.unwrap().error, None);
+    let sums: Value = jobs.result(&waits.id).await.unwrap();
+    assert_eq!(sums["sum"], 3.0, "{sums}");
+}
+
+#[tokio::test]
+async fn a_revoked_key_has_no_job_waiting_any_more() {
+    let floor = Floor::founded(&["add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    let made = floor.lineside("press", &["keys", "create", "--name", "camera"]).await;
+    let key = made.stdout.split_whitespace().next().unwrap_or_else(|| panic!("{made:?}")).to_owned();
+    let mut http = floor.http("press");
+    let later = [LATER, ("not-before", "2099-12-24T06:00:00Z")];
+    let body = sum(1).to_string();
+    let taken = eventually("the key is known", PATIENCE, async || {
+        let headers = [later[0], later[1], ("x-api-key", &key)];
+        let taken = http.post("/v2/models/add/infer", &headers, body.as_bytes()).await;
+        let taken = taken.map_err(|error| error.to_string())?;
+        if taken.status == 202 { Ok(taken.json()) } else { Err(taken.text()) }
+    })
+    .await;
+    let others = http.post("/v2/models/add/infer", &later, body.as_bytes()).await.unwrap().json();
+    let revoked = floor.lineside("press", &["keys", "revoke", "camera"]).await;
+    assert_eq!(revoked.code, Some(0), "{}", revoked.stderr);
+    let status = async |job: &Value| {
+        let shown = floor.lineside("press", &["jobs", job["id"].as_str().unwrap(), "-o", "json"]).await;
+        serde_json::from_str::<Value>(&shown.stdout).unwrap_or_else(|_| panic!("{shown:?}"))["status"].clone()
+    };
+    eventually("its job is cancelled", PATIENCE, async || {
+        let status = status(&taken).await;
+        if status == "canceled" { Ok(()) } else { Err(status.to_string()) }
+    })
+    .await;
+    assert_eq!(status(&others).await, "starting");
+}
+
+#[tokio::test]
+async fn who_was_off_for_a_month_runs_nothing_twice() {
+    const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
+    let mut floor = Floor::founded(&["slow-add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    let mut http = floor.http("press");
+    let mut slow = async |about: Duration| {
+        let addends = Addends::new(2.0, 3.0).slowly(about);
+        let (body, json_length) = addends.body();
+        let json_length = json_length.to_string();
+        let headers = [LATER, ("inference-header-content-length", json_length.as_str())];
+        let taken = http.post(&addends.path(), &headers, &body).await.unwrap();
+        taken.header("location").unwrap_or_else(|| panic!("{}", taken.text())).to_owned()
+    };
+    // There is one session: the second one waits for the first.
+    let runs = slow(Duration::from_secs(10)).await;
+    let waits = slow(Duration::from_millis(1)).await;
+    eventually("the first one runs", PATIENCE, async || {
+        let job = http.get(&runs).await.map_err(|error| error.to_string())?.json();
+        if job["status"] == "processing" { Ok(()) } else { Err(job.to_string()) }
+    })
+    .await;
+    floor.member_mut("press").kill();
+
+    let clock = WrongClock::ahead(&floor.path("."), MONTH);
+    floor.watch_at(MONTH);
+    floor.restart_as("press", |plan| clock.on(plan)).await;
+    let mut http = floor.http("press");
+    let left = ended(&mut http, &runs).await;
+    assert_eq!((&left["status"], &left["attempts"]), (&json!("failed"), &json!(1)), "{left}");
+    assert!(left["error"].as_str().unwrap().contains("whether it was done is not known"), "{left}");
+    let done = ended(&mut http, &waits).await;
+    assert_eq!((&done["status"], &done["attempts"]), (&json!("succeeded"), &json!(1)), "{done}");
+}
+
+/// Calls that the only member works on.
+async fn calls(floor: &Floor) -> Result<u32, String> {
+    Ok(floor.seen_by("press").await?.members[0].in_flight)
+}
+
+#[tokio::test]
 async fn a_full_disk_refuses_jobs_and_nothing_else_until_there_is_room() {
-    let mut floor = Floor::empty(&["echo"]).await;
+    let mut floor = Floor::empty(&["echo", "slow-add"]).await;
     let plan = Plan::up("press").set("jobs.disk_free_percent", 0).bears_full_disk();
     floor.start(plan).await;
     floor.formed().await;
     let mut http = floor.http("press");
+    let addends = Addends::new(2.0, 3.0).slowly(Duration::from_secs(2));
+    let (slow, json_length) = addends.body();
+    let headers = [LATER, ("inference-header-content-length", &*json_length.to_string())];
+    let runs =
+        http.post(&addends.path(), &headers, &slow).await.unwrap().header("location").unwrap().to_owned();
+    eventually("it runs", PATIENCE, async || {
+        let job = http.get(&runs).await.map_err(|error| error.to_string())?.json();
+        let is_over = job["completed_at"].is_string();
+        if is_over || calls(&floor).await? > 0 { Ok(()) } else { Err(job.to_string()) }
+    })
+    .await;
     // Long enough for a file of its own.
     let input = json!({"name": "x", "datatype": "FP32", "shape": [1, 40_000], "data": vec![1.5; 40_000]});
     let body = json!({"inputs": [input]}).to_string();
@@ -131,7 +335,15 @@ async fn a_full_disk_refuses_jobs_and_nothing_else_until_there_is_room() {
     let full = http.post(path, &[LATER], body.as_bytes()).await.unwrap();
     assert_eq!((full.status, &full.json()["code"]), (503, &json!("STORE_FULL")), "{}", full.text());
     assert_eq!(http.post(path, &[], body.as_bytes()).await.unwrap().status, usual);
+    // What ends meanwhile is not run again for it.
+    eventually("the job that ran has its result", PATIENCE, async || match calls(&floor).await? {
+        0 => Ok(()),
+        calls => Err(format!("{calls} calls run")),
+    })
+    .await;
     floor.member("press").fill_disk(false);
+    let job = ended(&mut http, &runs).await;
+    assert_eq!((&job["status"], &job["attempts"]), (&json!("succeeded"), &json!(1)), "{job}");
     let taken = http.post(path, &[LATER], body.as_bytes()).await.unwrap();
     assert!(matches!(taken.status, 200 | 202), "{}", taken.text());
 }

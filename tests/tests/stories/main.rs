@@ -6,6 +6,7 @@
 
 mod clocks;
 mod commands;
+mod copying;
 mod draining;
 mod engine;
 mod failing;
@@ -23,10 +24,13 @@ mod operator;
 mod overload;
 mod repository;
 mod restarting;
+mod rollouts;
 mod safety;
 mod sequences;
 mod serving;
+mod settings;
 mod sharing;
+mod signatures;
 mod starting;
 mod strangers;
 mod texts;

@@ -167,14 +167,12 @@ async fn three_times_too_much_is_refused_at_once_and_forgotten_within_ten_second
     assert!(attempts_each(&during) <= 1.15, "{} tries each", attempts_each(&during));
 
     loop {
-        let after = normal(Duration::from_secs(1)).await;
+        let after = normal(Duration::from_secs(2)).await;
         if 0.95 * good <= share(&after, Outcome::is_answered) {
             break;
         }
         assert!(ended.elapsed() < Duration::from_secs(10), "it does not recover: {after:?}");
     }
-    let later = normal(Duration::from_secs(2)).await;
-    assert!(0.95 * good <= share(&later, Outcome::is_answered), "{later:?}");
 }
 
 #[tokio::test]

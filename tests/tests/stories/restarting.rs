@@ -115,6 +115,7 @@ async fn a_machine_that_stays_dead_after_a_power_cut_is_missed_until_it_is_back(
     };
     assert!(has("lineside_members{state=\"down\"}", " 1"), "{metrics}");
     assert!(has("lineside_node_up{", "name=\"weld\"} 0"), "{metrics}");
+    floor.sees("press", "weld", "is down", |row| row.state == "down").await;
     let told = floor.lineside("press", &["status"]).await;
     assert!(told.code == Some(3) && told.stdout.contains("weld"), "{told:?}");
 

@@ -44,7 +44,9 @@ async fn what_is_wrong_with_a_request_is_said_in_words_and_harms_nobody() {
     floor.start_all([gateway, Plan::node("press")]).await;
     let mut http = floor.http("gateway");
     eventually("the gateway knows all members", PATIENCE, async || {
-        let unknown = http.get("/v2/models/subtract").await.map_err(|error| error.to_string())?;
+        // Until then, work for a model that nobody has may still turn out to have somebody.
+        let sent = http.post("/v2/models/subtract/infer", &[], br#"{"inputs": []}"#).await;
+        let unknown = sent.map_err(|error| error.to_string())?;
         if unknown.status == 404 { Ok(()) } else { Err(unknown.text()) }
     })
     .await;

@@ -8,6 +8,7 @@ use lineside_certs::AUTHORITY_DIRECTORY;
 use crate::{
     args::SettingsArgs,
     exit::{Exit, Failure, Outcome},
+    member::state_directory,
     output::Format,
 };
 
@@ -35,9 +36,14 @@ impl AuditArgs {
     }
 
     fn text(self) -> Result<String, Failure> {
-        let directory = self.settings.load(Vec::new())?.config.data_dir().join(AUTHORITY_DIRECTORY);
-        let [older, newer] = FILES.map(|name| read(&directory.join(name)));
-        let log = [older?, newer?].map(Option::unwrap_or_default).concat();
+        let config = self.settings.load(Vec::new())?.config;
+        let directory = config.data_dir().join(AUTHORITY_DIRECTORY);
+        // Beside the authority's, that of the member: which models came by way of it.
+        let directories = [&directory, &state_directory(&config)];
+        let files = directories.iter().flat_map(|directory| FILES.map(|name| directory.join(name)));
+        let parts =
+            files.map(|file| Ok(read(&file)?.unwrap_or_default())).collect::<Result<Vec<_>, Failure>>()?;
+        let log = by_time(&parts);
         if log.is_empty() {
             return Err(Failure::new(
                 Exit::Failure,
@@ -64,6 +70,21 @@ fn unreadable(file: &Path, error: &io::Error) -> Failure {
     Failure::new(Exit::Failure, what, error, "run this as the owner of the data directory")
 }
 
+/// The lines of several logs in the order of their times, with which each begins. One that a power cut left half written
+/// stays behind the one before it.
+fn by_time(parts: &[String]) -> String {
+    let mut lines = Vec::new();
+    for part in parts {
+        let mut at = "";
+        for line in part.lines() {
+            at = line.strip_prefix("{\"at\":\"").and_then(|rest| rest.split('"').next()).unwrap_or(at);
+            lines.push((at, line));
+        }
+    }
+    lines.sort_by_key(|(at, _)| *at);
+    lines.into_iter().map(|(_, line)| format!("{line}\n")).collect()
+}
+
 /// The last lines of a text, each with its end; all for 0.
 fn last(log: &str, lines: usize) -> String {
     let all: Vec<_> = log.lines().collect();
@@ -83,6 +104,12 @@ mod tests {
         assert_eq!(last(log, 2), "two\nthr?ee\n");
         assert_eq!(last(log, 0), "one\ntwo\nthr?ee\n");
         assert_eq!(last(log, 9), "one\ntwo\nthr?ee\n");
+    }
+
+    #[test]
+    fn several_logs_are_one_by_their_times() {
+        let parts = ["{\"at\":\"1\"}\nhalf\n{\"at\":\"3\"}\n", "{\"at\":\"2\"}\n"].map(str::to_owned);
+        assert_eq!(by_time(&parts), "{\"at\":\"1\"}\nhalf\n{\"at\":\"2\"}\n{\"at\":\"3\"}\n");
     }
 
     #[test]

@@ -66,8 +66,8 @@ struct OwnCertificate {
 enum RenewalTime {
     /// At a moment between these, in seconds since 1970.
     Later { from: u64, to: u64 },
-    /// Its time has come: it should have been renewed, or is about to be.
-    Due { since: u64 },
+    /// Its time has come: it should have been renewed, or is about to be. The other two stay for programs that read them.
+    Due { since: u64, from: u64, to: u64 },
     /// The cluster has a new authority: soon, whatever its age.
     NewAuthority { generation: u32 },
     /// Never: an admin's is made anew.
@@ -221,7 +221,7 @@ impl RenewalTime {
             Role::Node | Role::Gateway | Role::Client if own < issuing => {
                 Self::NewAuthority { generation: issuing }
             }
-            Role::Node | Role::Gateway | Role::Client if from <= now => Self::Due { since: from },
+            Role::Node | Role::Gateway | Role::Client if from <= now => Self::Due { since: from, from, to },
             Role::Node | Role::Gateway | Role::Client => Self::Later { from, to },
         }
     }
@@ -237,7 +237,7 @@ impl RenewalTime {
                     utc(to)
                 )
             }
-            Self::Due { since } => format!(
+            Self::Due { since, .. } => format!(
                 "due since {}; by itself, as soon as a member with the authority's key is reached",
                 utc(since)
             ),
@@ -423,11 +423,11 @@ mod tests {
         let renewal = Renewal { not_before: at(1_000), not_after: at(2_000) };
         let of = |role, generations, now| RenewalTime::of(role, &renewal, generations, at(now));
         assert_eq!(of(Role::Node, (1, 1), 1_399), RenewalTime::Later { from: 1_400, to: 1_500 });
-        assert_eq!(of(Role::Node, (1, 1), 1_400), RenewalTime::Due { since: 1_400 });
+        assert_eq!(of(Role::Node, (1, 1), 1_400), RenewalTime::Due { since: 1_400, from: 1_400, to: 1_500 });
         assert_eq!(of(Role::Client, (1, 2), 1_001), RenewalTime::NewAuthority { generation: 2 });
         assert_eq!(of(Role::Admin, (1, 2), 1_999), RenewalTime::Never);
         assert_eq!(of(Role::Gateway, (1, 2), 2_000), RenewalTime::TooLate);
-        let texts = [RenewalTime::Never, RenewalTime::TooLate, RenewalTime::Due { since: 5 }]
+        let texts = [RenewalTime::Never, RenewalTime::TooLate, RenewalTime::Due { since: 5, from: 5, to: 6 }]
             .map(|renews| renews.text(9));
         assert!(
             texts[0].contains("certs admin") && texts[1].contains("anew") && texts[2].contains("due since")

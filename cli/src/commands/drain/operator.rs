@@ -24,7 +24,7 @@ use crate::{
 const ADMIN_FOR: Duration = Duration::from_secs(2 * 3600);
 
 /// Somebody who may give a member orders, connected.
-pub(super) struct Operator {
+pub(crate) struct Operator {
     config: Config,
     client: Client,
 }
@@ -56,11 +56,25 @@ impl Operator {
         Ok((Self { config, client }, rows, at))
     }
 
+    /// Connects as somebody who may give every member orders, and gives the list of them.
+    pub(crate) async fn of_all(
+        ready: Ready,
+        passphrase: PassphraseArgs,
+    ) -> Result<(Self, Vec<MemberRow>), Failure> {
+        let Ready { config, identity, is_named, addresses } = ready;
+        let is_admin = identity.identity().role() == Role::Admin;
+        let identity = if is_admin || is_named { Some(identity) } else { admin(&config, &passphrase)? };
+        let identity = identity.ok_or_else(|| nobody_may("every member"))?;
+        let client = connected(identity, &addresses).await?;
+        let rows = listed(&client).await?;
+        Ok((Self { config, client }, rows))
+    }
+
     pub(super) const fn config(&self) -> &Config {
         &self.config
     }
 
-    pub(super) const fn client(&self) -> &Client {
+    pub(crate) const fn client(&self) -> &Client {
         &self.client
     }
 
@@ -76,7 +90,7 @@ impl Operator {
         })
     }
 
-    pub(super) async fn close(self) {
+    pub(crate) async fn close(self) {
         self.client.close().await;
     }
 }
@@ -115,7 +129,7 @@ fn nobody_here() -> Failure {
 fn nobody_may(name: &str) -> Failure {
     Failure::new(
         Exit::Failure,
-        format!("this machine may not decide whether {name} takes work"),
+        format!("this machine may not give {name} orders"),
         "that is for an admin, or for a command on the machine itself",
         format!(
             "run this on {name}, or on the machine with the authority's key; or make an admin there with `lineside certs \

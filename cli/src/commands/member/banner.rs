@@ -1,17 +1,22 @@
 //! What a person reads who starts a member on a terminal: below everything else, and only what to do next.
 
-use std::{fmt::Write as _, io::IsTerminal as _, net::SocketAddr, time::Duration};
+use std::{
+    fmt::Write as _,
+    io::IsTerminal as _,
+    net::{Ipv4Addr, SocketAddr},
+    time::Duration,
+};
 
 use lineside_certs::{AUTHORITY_DIRECTORY, TOKEN_LIFETIME};
-use lineside_gateway::KeysMode;
+use lineside_gateway::{KeysMode, LOGIN_LIFETIME};
 use lineside_node::{Node, RefusedEntry};
-use lineside_wire::{ModelInfo, ModelState};
+use lineside_wire::{ModelInfo, ModelState, Role};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     config::{Config, Tls},
     log,
-    member::{IdentityOrigin, Started},
+    member::{IdentityOrigin, Started, join_line},
     output,
 };
 
@@ -36,19 +41,20 @@ impl StartupBanner {
     /// What there is to say. Where nobody looks, the line is written at once, for the program that waits for it.
     pub(super) fn of(started: &Started, config: &Config) -> Self {
         let Started { state: own, addresses: file, .. } = started;
+        let login = started.login.as_ref().map(ToString::to_string);
         let line = started.token.as_ref().map(|token| {
             let mut addresses: Vec<String> = file.reachable.iter().map(ToString::to_string).collect();
             if addresses.is_empty() {
                 // Without a network: a second member on this machine can use it.
                 addresses.push(own.address.to_string());
             }
-            format!("lineside up --join {}\n", token.clone().at(addresses))
+            format!("{}\n", join_line(Role::Node, &token.clone().at(addresses)))
         });
         let cluster = started.cluster.short();
         let mut head = format!("\n  Lineside {} · {} · cluster {cluster} is up\n\n", own.software, own.name);
         // What others use, and where nobody can reach this machine, what it uses itself.
         if let Some(http) = own.http.or(file.http) {
-            head.push_str(&gateway_lines(http, file.grpc, config));
+            head.push_str(&gateway_lines(http, file.grpc, login.as_deref(), config));
         }
         let mut banner =
             Self { head, tail: tail(started.origin, own.authority, line.is_some(), config), line };
@@ -87,15 +93,23 @@ fn is_seen() -> bool {
 }
 
 /// Where the gateway is, for other computers, and a first request.
-fn gateway_lines(http: SocketAddr, grpc: Option<SocketAddr>, config: &Config) -> String {
+fn gateway_lines(http: SocketAddr, grpc: Option<SocketAddr>, login: Option<&str>, config: &Config) -> String {
     let mut lines = String::new();
     let gateway = &config.gateway;
     let scheme = if gateway.tls_only { "https" } else { "http" };
     let key = if gateway.keys == KeysMode::Required { " -H \"X-Api-Key: KEY\"" } else { "" };
     let _ = writeln!(
         lines,
-        "  page      {scheme}://{http}/   how to use it, from any computer that reaches this one"
+        "  page      {scheme}://{http}/   machines, models and requests, from any computer that reaches this one"
     );
+    if let Some(login) = login {
+        let ip =
+            if gateway.http.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { gateway.http.ip() };
+        let here = SocketAddr::new(ip, http.port());
+        let minutes = LOGIN_LIFETIME.as_secs() / 60;
+        let _ = writeln!(lines, "            to change things, from this machine and for {minutes} minutes:");
+        let _ = writeln!(lines, "            {scheme}://{here}/#login={login}");
+    }
     let _ = writeln!(lines, "  try       curl{key} {scheme}://{http}/v2/models");
     if !key.is_empty() {
         let _ = writeln!(lines, "  keys      lineside keys create --name NAME{}", config.data_dir_flag());
@@ -206,15 +220,16 @@ mod tests {
     fn the_door_is_told_as_other_computers_reach_it() {
         let http = "192.168.1.20:8080".parse().expect("an address");
         let mut config = Config::default();
-        let plain = gateway_lines(http, None, &config);
+        let plain = gateway_lines(http, None, Some("lsk_1"), &config);
         assert!(
             plain.contains("http://192.168.1.20:8080/ ")
                 && plain.contains("curl http://192.168.1.20:8080/v2/models")
         );
+        assert!(plain.contains(" http://127.0.0.1:8080/#login=lsk_1\n"), "{plain}");
         assert!(!plain.contains("HTTPS") && !plain.contains("gRPC") && !plain.contains("KEY"), "{plain}");
         config.gateway.tls = Tls::Cluster;
         config.gateway.tls_only = true;
-        let safe = gateway_lines(http, Some("192.168.1.20:8001".parse().expect("an address")), &config);
+        let safe = gateway_lines(http, Some("192.168.1.20:8001".parse().expect("an address")), None, &config);
         assert!(
             safe.contains("curl https://") && safe.contains("certs ca") && safe.contains(":8001"),
             "{safe}"

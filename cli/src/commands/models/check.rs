@@ -84,7 +84,8 @@ fn one_file(file: &Path, opening: Option<&Opening>) -> Result<Examination, Exami
     let within = |depth| file.ancestors().nth(depth).unwrap_or(Path::new("/"));
     let text = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     // NAME/VERSION/model.onnx, else NAME.onnx.
-    let version = text(within(1)).parse::<u64>().ok().filter(|_| text(&file) == "model.onnx");
+    let in_version = |name: &str| name == "model.onnx" || name.ends_with(".gguf");
+    let version = text(within(1)).parse::<u64>().ok().filter(|_| in_version(&text(&file)));
     let (repository, name) = match version {
         Some(_) => (within(3), text(within(2))),
         None => (within(1), file.file_stem().unwrap_or_default().to_string_lossy().into_owned()),
@@ -166,11 +167,17 @@ fn facts(text: &mut String, version: &ExaminedVersion, told: &[String]) {
     if let Some(file) = &version.file {
         let opsets = file.opsets.iter().map(|(domain, number)| format!("{domain} {number}"));
         let opsets = opsets.collect::<Vec<_>>().join(", ");
-        let mut said = format!("{}, sha256 {}, opset {opsets}", size(file.bytes), file.sha256);
+        let mut said = format!("{}, sha256 {}", size(file.bytes), file.sha256);
+        if !opsets.is_empty() {
+            let _ = write!(said, ", opset {opsets}");
+        }
         if !file.producer.is_empty() {
             let _ = write!(said, ", made by {}", file.producer);
         }
         comment(text, &format!("{head}: "), &said);
+        if let Some(gguf) = &file.gguf {
+            comment(text, &format!("{head} is "), &gguf.to_string());
+        }
         for weights in &file.external {
             comment(text, &format!("{head} has weights in "), &weights.display().to_string());
         }
@@ -236,7 +243,12 @@ mod tests {
             "\n# add: settings from add/config.pbtxt\n# warning: add/config.pbtxt line 1: model_warmup"
         ));
         assert!(details.contains("# version 1: ") && details.contains(", opset ai.onnx "), "{details}");
-        assert!(details.contains("\nversions = \"latest\"\n\n[instances]\n"), "{details}");
+        assert!(
+            details.contains(
+                "\nversions = \"latest\"\ncopies = 0\nplace = \"\"\nrollout = \"\"\n\n[instances]\n"
+            ),
+            "{details}"
+        );
         assert!(!details.contains('\u{1b}') && !details.contains("weld"), "{details}");
     }
 

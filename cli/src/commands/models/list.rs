@@ -3,7 +3,9 @@
 use std::{collections::BTreeSet, fmt::Write as _};
 
 use lineside_client::{Roster, Standing};
-use lineside_wire::{EngineInfo, ModelInfo, ModelName, ModelState, NodeId, TensorSpec, TextModel};
+use lineside_wire::{
+    EngineInfo, ModelInfo, ModelName, ModelState, NodeId, RolloutState, TensorSpec, TextModel,
+};
 use serde::Serialize;
 
 use super::super::connect::label;
@@ -172,12 +174,17 @@ fn engine(text: &mut String, engine: &EngineInfo, slots: u32) {
         // The node's reason tells it.
         declared: _,
         isolation: _,
+        rollout,
         text: language,
     } = engine;
     let threads = if *threads == 1 { "one thread".to_owned() } else { format!("{threads} threads") };
     match language {
-        Some(TextModel { context, rows, token_bytes, chats }) => {
-            let does = if *chats { "answers messages" } else { "goes on with texts" };
+        Some(TextModel { context, rows, token_bytes, chats, keeps_schemas: _, calls_tools }) => {
+            let does = match (*chats, *calls_tools) {
+                (true, true) => "answers messages, calls tools",
+                (true, false) => "answers messages",
+                (false, _) => "goes on with texts",
+            };
             let texts =
                 format!("{does}, {rows} at once, of at most {context} tokens of {} each", size(*token_bytes));
             line(text, 2, "generates", &texts);
@@ -203,6 +210,14 @@ fn engine(text: &mut String, engine: &EngineInfo, slots: u32) {
         "rows",
         &if *rows_max == 0 { String::new() } else { format!("at most {rows_max} a request") },
     );
+    if let Some(rollout) = rollout {
+        let state = match rollout.state {
+            RolloutState::Running => "proves itself beside",
+            RolloutState::Proved => "has proved itself beside",
+            RolloutState::Back => "went back to",
+        };
+        line(text, 2, "rollout", &format!("{state} version {}", rollout.from));
+    }
     line(text, 2, "versions", &versions.as_ref().map(ToString::to_string).unwrap_or_default());
     line(text, 2, "sequences", if *stateful { "their state is kept here" } else { "" });
     line(text, 2, "on demand", if *on_demand { "loaded when it is asked for" } else { "" });

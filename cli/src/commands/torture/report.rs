@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 
 use lineside_lab::{
     ledger::Sums,
-    torture::{Fault, Kind, Report, Tally, middle_and_worst},
+    torture::{Fault, Kind, Report, Tally, Texts, middle_and_worst},
 };
 use serde::Serialize;
 
@@ -27,6 +27,12 @@ struct Object<'a> {
     hung_up: u64,
     unsent: u64,
     looked_up: u64,
+    texts: Texts,
+    /// That got a receipt.
+    jobs: u64,
+    jobs_copied: u64,
+    models_pushed: u64,
+    models_removed: u64,
     faults: BTreeMap<Kind, u64>,
     recovery: Option<Times>,
     node_return: Option<Times>,
@@ -68,6 +74,11 @@ pub(super) fn json(report: &Report) -> impl Serialize {
         hung_up: tally.hung_up,
         unsent: tally.unsent,
         looked_up: tally.looked_up,
+        texts: tally.texts,
+        jobs: tally.jobs,
+        jobs_copied: tally.jobs_copied,
+        models_pushed: tally.pushed,
+        models_removed: tally.removed,
         faults: tally.faults.clone(),
         recovery: times(&tally.recoveries),
         node_return: times(&tally.returns),
@@ -111,7 +122,15 @@ impl fmt::Display for Text<'_> {
         {
             writeln!(f, "{name:6} {answers} answers, p50 {}, p99 {}", time_us(p50), time_us(p99))?;
         }
-        let Tally { repeated, looked_up, hung_up, unsent, .. } = tally;
+        let Tally { repeated, looked_up, hung_up, unsent, texts, jobs, jobs_copied, pushed, removed, .. } =
+            tally;
+        writeln!(
+            f,
+            "texts: {} whole, {} continued by another member, {} broken by the end of their gateway and asked for again",
+            texts.whole, texts.continued, texts.broken
+        )?;
+        writeln!(f, "jobs with a receipt: {jobs}, {jobs_copied} of them with copies on other machines")?;
+        writeln!(f, "versions of a model: {pushed} pushed, {removed} removed")?;
         writeln!(
             f,
             "sent again by their caller: {repeated}; sequences in doubt that were looked up: {looked_up}; callers that \

@@ -225,6 +225,22 @@ async fn in_a_cluster_without_room_nothing_that_may_have_run_is_repeated() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn what_a_dead_process_ran_is_repeated_also_without_room() {
+    let busy = Manner::Fails(FaultCode::Busy);
+    let nodes = [("a", busy), ("b", busy), ("c", busy), ("press", QUICK), ("weld", QUICK)];
+    let mut floor = Floor::with(nodes);
+    floor.set_attempts_max(5);
+    for _ in 0..6 {
+        floor.send().await.unwrap();
+    }
+    floor.network.set("press", Manner::Dies(millis(1)));
+    for _ in 0..6 {
+        floor.send().await.unwrap();
+    }
+    assert_eq!((floor.counted(Why::Repeat), floor.pool.counts().refused), (1, 0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_model_that_fails_on_one_node_alone_is_that_nodes_fault() {
     let floor = Floor::with([("press", Manner::ModelFails(millis(2))), ("weld", QUICK)]);
     let reply = floor.send().await.unwrap();

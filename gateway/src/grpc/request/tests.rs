@@ -22,12 +22,15 @@ fn ints(values: &[i32]) -> InferTensorContents {
     InferTensorContents { int_contents: values.to_vec(), ..Default::default() }
 }
 
+/// No shared memory.
+const NONE: Access = Err("shared memory is not supported here");
+
 fn flat(understood: Understood) -> Vec<u8> {
     understood.payload.into_chunks().concat()
 }
 
 fn refused(request: ModelInferRequest, words: &str) {
-    let fault = read(request).expect_err(words);
+    let fault = read(request, &NONE).expect_err(words);
     assert!(fault.message.contains(words), "{words:?} is not in {:?}", fault.message);
 }
 
@@ -36,7 +39,7 @@ fn raw_contents_are_slices_of_the_message() {
     let message = Bytes::from_static(&[0, 0, 0, 0, 0, 0, 128, 63]);
     let contents = InferTensorContents::default;
     let inputs = vec![input("a", "FP32", &[1], contents()), input("b", "FP32", &[1], contents())];
-    let understood = read(request(inputs, vec![message.slice(..4), message.slice(4..)])).unwrap();
+    let understood = read(request(inputs, vec![message.slice(..4), message.slice(4..)]), &NONE).unwrap();
     assert_eq!((understood.made, understood.sliced), (0, 8));
     let chunks = understood.payload.into_chunks();
     let places: Vec<_> = chunks.iter().map(|chunk| chunk.as_ptr()).collect();
@@ -47,7 +50,7 @@ fn raw_contents_are_slices_of_the_message() {
 fn small_integers_come_in_wider_fields_and_are_checked() {
     let bytes = |datatype: &str, values: &[i32]| {
         let shape = [values.len() as i64];
-        read(request(vec![input("a", datatype, &shape, ints(values))], vec![])).map(flat)
+        read(request(vec![input("a", datatype, &shape, ints(values))], vec![]), &NONE).map(flat)
     };
     assert_eq!(bytes("INT8", &[-128, 127]), Ok(vec![128, 127]));
     assert_eq!(bytes("INT16", &[-2]), Ok(vec![254, 255]));
@@ -77,10 +80,10 @@ fn every_mixture_of_forms_is_told_apart() {
     refused(request(vec![input("a", "INT32", &[1], both)], vec![]), "fp32_contents is filled");
     for half in ["FP16", "BF16"] {
         refused(request(vec![input("a", half, &[1], ints(&[1]))], vec![]), "send it as raw_input_contents");
-        let understood = read(request(vec![none(half, &[2])], raw())).unwrap();
+        let understood = read(request(vec![none(half, &[2])], raw()), &NONE).unwrap();
         assert_eq!(understood.sliced, 4);
     }
-    assert!(read(request(vec![none("FP32", &[0])], vec![])).is_ok());
+    assert!(read(request(vec![none("FP32", &[0])], vec![]), &NONE).is_ok());
 }
 
 #[test]
@@ -126,7 +129,7 @@ fn parameters_say_how_the_call_is_made_and_outputs_what_comes_back() {
     };
     asked.outputs =
         vec![output("label", Some(Parameter::Integer(3))), output("all", Some(Parameter::Integer(0)))];
-    let understood = read(asked.clone()).unwrap();
+    let understood = read(asked.clone(), &NONE).unwrap();
     assert_eq!(understood.timeout(), Some(Duration::from_micros(1_500)));
     assert_eq!(understood.params.outputs, ["label", "all"]);
     assert_eq!(understood.params.classification, BTreeMap::from([("label".to_owned(), 3)]));
@@ -140,7 +143,7 @@ fn parameters_say_how_the_call_is_made_and_outputs_what_comes_back() {
     refused(asked.clone(), "whole number");
     asked.outputs.clear();
     asked.parameters.insert("unset".to_owned(), InferParameter::default());
-    assert_eq!(read(asked).unwrap().params.parameters.get("unset"), None);
+    assert_eq!(read(asked, &NONE).unwrap().params.parameters.get("unset"), None);
 }
 
 proptest! {
@@ -160,7 +163,7 @@ proptest! {
             ..Default::default()
         };
         let raw = raw.map(Bytes::from).into_iter().collect();
-        if let Ok(understood) = read(request(vec![input("a", datatype, &shape, contents)], raw)) {
+        if let Ok(understood) = read(request(vec![input("a", datatype, &shape, contents)], raw), &NONE) {
             let headers = understood.params.inputs.clone();
             let payload: Bytes = flat(understood).into();
             prop_assert!(split_tensors(headers, &payload).is_ok());

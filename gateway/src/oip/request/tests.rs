@@ -133,7 +133,7 @@ proptest! {
         };
         let json = format!(r#"{{"inputs":[{{"name":"a","shape":{shape:?},"datatype":"{datatype}",{part}}}]}}"#);
         let model = "add".parse().expect("a model name");
-        if let Ok(request) = parse(json.as_bytes(), binary.into(), model, None) {
+        if let Ok(request) = parse(json.as_bytes(), Bytes::from(binary), model, None) {
             let payload: Bytes = request.payload.into_chunks().concat().into();
             prop_assert!(lineside_wire::split_tensors(request.params.inputs, &payload).is_ok());
         }

@@ -1,8 +1,11 @@
 //! Texts as OpenAI's clients read them. Pure.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    collections::BTreeMap,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
-use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob};
+use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob, ToolCall};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -26,8 +29,8 @@ pub(super) struct Head {
     model: String,
     /// Of the texts that have ended.
     usage: TextUsage,
-    /// How many tokens of each text were told: the first says whose message it is.
-    begun: Vec<usize>,
+    /// The texts of which a part was told, and how many tools each has called: the first part says whose message it is.
+    begun: BTreeMap<usize, usize>,
 }
 
 /// What `/v1/chat/completions` answers.
@@ -51,7 +54,7 @@ struct ChatChoice<'a> {
     index: usize,
     message: ChatMessage<'a>,
     logprobs: Option<ChatLogprobs<'a>>,
-    /// `stop` where the model came to its end or a stop text came, else `length`.
+    /// `stop` where the model came to its end or a stop text came, `tool_calls` where it calls tools, else `length`.
     #[schemars(with = "String")]
     finish_reason: Option<FinishReason>,
 }
@@ -61,7 +64,39 @@ struct ChatChoice<'a> {
 struct ChatMessage<'a> {
     #[schemars(extend("const" = "assistant"))]
     role: &'static str,
-    content: &'a str,
+    /// Absent where the answer is nothing but calls of tools.
+    content: Option<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tool_calls: Vec<ChatToolCall<'a>>,
+}
+
+/// A tool that the model wants to be called.
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct ChatToolCall<'a> {
+    /// Which of the calls of an answer; in parts of one only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<usize>,
+    /// Names the call in the message with its result.
+    id: &'a str,
+    #[serde(rename = "type")]
+    #[schemars(extend("const" = "function"))]
+    kind: &'static str,
+    function: CalledFunction<'a>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct CalledFunction<'a> {
+    name: &'a str,
+    /// A JSON object, as a text.
+    arguments: &'a str,
+}
+
+impl<'a> ChatToolCall<'a> {
+    fn new(index: Option<usize>, ToolCall { id, name, arguments }: &'a ToolCall) -> Self {
+        Self { index, id, kind: "function", function: CalledFunction { name, arguments } }
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -85,13 +120,14 @@ struct LikelyToken<'a> {
     token: &'a str,
     /// Natural logarithm of its probability.
     logprob: f32,
-    /// The text in UTF-8.
-    bytes: &'a [u8],
+    /// The text in UTF-8; `null` for a part of a letter.
+    bytes: Option<&'a [u8]>,
 }
 
 impl<'a> From<&'a TokenLogprob> for LikelyToken<'a> {
     fn from(TokenLogprob { text, logprob, .. }: &'a TokenLogprob) -> Self {
-        Self { token: text, logprob: *logprob, bytes: text.as_bytes() }
+        let is_whole = !text.contains('\u{fffd}');
+        Self { token: text, logprob: *logprob, bytes: is_whole.then_some(text.as_bytes()) }
     }
 }
 
@@ -128,7 +164,7 @@ struct TextLogprobs<'a> {
     tokens: Vec<&'a str>,
     token_logprobs: Vec<f32>,
     /// The likeliest tokens in the place of each.
-    top_logprobs: Vec<std::collections::BTreeMap<&'a str, f32>>,
+    top_logprobs: Vec<BTreeMap<&'a str, f32>>,
 }
 
 /// What texts took.
@@ -183,6 +219,8 @@ struct Delta<'a> {
     role: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     content: Option<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tool_calls: Vec<ChatToolCall<'a>>,
 }
 
 impl Head {
@@ -196,7 +234,7 @@ impl Head {
             created: now.as_secs(),
             model: model.to_owned(),
             usage: TextUsage::default(),
-            begun: Vec::new(),
+            begun: BTreeMap::new(),
         }
     }
 
@@ -209,7 +247,16 @@ impl Head {
             Form::Chat => {
                 let choices = texts.iter().enumerate().map(|(index, text)| ChatChoice {
                     index,
-                    message: ChatMessage { role: "assistant", content: &text.text },
+                    message: ChatMessage {
+                        role: "assistant",
+                        content: Some(text.text.as_str())
+                            .filter(|content| text.tool_calls.is_empty() || !content.is_empty()),
+                        tool_calls: text
+                            .tool_calls
+                            .iter()
+                            .map(|call| ChatToolCall::new(None, call))
+                            .collect(),
+                    },
                     logprobs: chat_logprobs(&text.tokens),
                     finish_reason: reason(text),
                 });
@@ -233,10 +280,10 @@ impl Head {
 
     /// One item of one text.
     pub(super) fn chunk(&mut self, index: usize, item: &GeneratedItem) -> Vec<u8> {
-        let is_first = !self.begun.contains(&index);
-        if is_first {
-            self.begun.push(index);
-        }
+        let is_first = !self.begun.contains_key(&index);
+        let called = self.begun.entry(index).or_default();
+        let first_call = *called;
+        *called += item.tool_calls.len();
         item.end.iter().for_each(|end| self.usage.add(end));
         let finish_reason = item.end.map(|end| end.reason);
         let items = std::slice::from_ref(item);
@@ -244,7 +291,9 @@ impl Head {
             Form::Chat => {
                 let role = is_first.then_some("assistant");
                 let content = Some(item.text.as_str()).filter(|text| is_first || !text.is_empty());
-                let delta = Delta { role, content };
+                let calls = (first_call..).zip(&item.tool_calls);
+                let tool_calls = calls.map(|(at, call)| ChatToolCall::new(Some(at), call)).collect();
+                let delta = Delta { role, content, tool_calls };
                 let logprobs = chat_logprobs(items);
                 self.json(&[ChatDelta { index, delta, logprobs, finish_reason }], None)
             }
@@ -302,7 +351,12 @@ mod tests {
 
     fn token(text: &str) -> GeneratedItem {
         let told = TokenLogprob { token: 1, text: text.to_owned(), logprob: -0.5 };
-        GeneratedItem { text: text.to_owned(), token: Some(1), logprobs: vec![told.clone(), told], end: None }
+        GeneratedItem {
+            text: text.to_owned(),
+            token: Some(1),
+            logprobs: vec![told.clone(), told],
+            ..Default::default()
+        }
     }
 
     fn end() -> GeneratedEnd {
@@ -320,8 +374,12 @@ mod tests {
 
     #[test]
     fn a_whole_answer_has_what_clients_read() {
-        let text =
-            WholeText { text: "a b".to_owned(), tokens: vec![token("a"), token(" b")], end: Some(end()) };
+        let text = WholeText {
+            text: "a b".to_owned(),
+            tokens: vec![token("a"), token(" b")],
+            end: Some(end()),
+            ..WholeText::default()
+        };
         let chat = read(&Head::new(Form::Chat, "talk").whole(&[text]));
         let choice = &chat["choices"][0];
         assert_eq!(choice["message"], json!({"role": "assistant", "content": "a b"}));
@@ -333,6 +391,35 @@ mod tests {
         assert_eq!(choice["logprobs"]["content"][0]["top_logprobs"][0]["token"], "a");
         assert_eq!(chat["usage"]["total_tokens"], 7);
         assert_eq!(chat["usage"]["prompt_tokens_details"]["cached_tokens"], 2);
+    }
+
+    fn call(name: &str) -> ToolCall {
+        ToolCall { id: "abc234567".to_owned(), name: name.to_owned(), arguments: r#"{"a": 1}"#.to_owned() }
+    }
+
+    #[test]
+    fn calls_of_tools_stand_beside_the_text_and_are_numbered_in_a_stream() {
+        let text = WholeText { tool_calls: vec![call("look")], ..WholeText::default() };
+        let message = &read(&Head::new(Form::Chat, "talk").whole(&[text]))["choices"][0]["message"];
+        let function = json!({"name": "look", "arguments": "{\"a\": 1}"});
+        let expected = json!({"role": "assistant", "content": null,
+            "tool_calls": [{"id": "abc234567", "type": "function", "function": function}]});
+        assert_eq!(*message, expected);
+
+        let mut head = Head::new(Form::Chat, "talk");
+        let item = |calls: &[&str]| GeneratedItem {
+            tool_calls: calls.iter().copied().map(call).collect(),
+            ..GeneratedItem::default()
+        };
+        let mut numbers = |calls: &[&str]| {
+            let delta = &read(&head.chunk(0, &item(calls)))["choices"][0]["delta"];
+            let calls = delta["tool_calls"].as_array().cloned().unwrap_or_default();
+            calls.iter().map(|call| call["index"].as_u64().unwrap()).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            [numbers(&["look", "weld"]), numbers(&[]), numbers(&["look"])],
+            [vec![0, 1], vec![], vec![2]]
+        );
     }
 
     #[test]

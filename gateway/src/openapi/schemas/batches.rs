@@ -8,8 +8,17 @@ pub(super) fn schemas() -> Value {
     let list = |name: &str| {
         json!({
             "type": "object",
-            "required": ["object", "data"],
-            "properties": {"object": {"const": "list"}, "data": list_of(name), "has_more": {"type": "boolean"}},
+            "required": ["object", "data", "has_more", "missing"],
+            "properties": {
+                "object": {"const": "list"},
+                "data": list_of(name),
+                "has_more": {"type": "boolean"},
+                "missing": {
+                    "type": "array",
+                    "items": {"type": "string"},
+                    "description": "Members that are off, and whose part of the list is therefore not there.",
+                },
+            },
         })
     };
     json!({
@@ -21,6 +30,11 @@ pub(super) fn schemas() -> Value {
         },
         "File": {"type": "object", "required": ["id", "created_at", "expires_at"], "properties": {"id": text("Its id.")}},
         "Files": list("File"),
+        "DeletedFile": {
+            "type": "object",
+            "required": ["id", "deleted"],
+            "properties": {"id": text("Its id."), "deleted": {"const": true}},
+        },
         "Batch": {
             "type": "object",
             "required": ["id", "status", "request_counts", "output_file_id", "error_file_id"],

@@ -7,6 +7,7 @@ mod batches;
 mod generate;
 mod infer;
 mod jsonrpc;
+mod ollama;
 mod openai;
 mod predict;
 mod repository;
@@ -16,7 +17,7 @@ mod texts;
 use schemars::{Schema, generate::SchemaSettings, transform::RecursiveTransform};
 use serde_json::{Map, Value, json};
 
-use crate::{errors, health, jobs, oip, openai as openai_api, rest};
+use crate::{errors, health, jobs, oip, ollama as ollama_api, openai as openai_api, rest, shared_memory};
 
 /// Every schema by name.
 pub(super) fn schemas() -> Map<String, Value> {
@@ -26,6 +27,7 @@ pub(super) fn schemas() -> Map<String, Value> {
     let mut taken = settings.clone().into_generator();
     taken.subschema_for::<rest::IndexRequest>();
     taken.subschema_for::<rest::LogChange>();
+    taken.subschema_for::<shared_memory::Registration>();
     taken.subschema_for::<jobs::Create>();
     taken.subschema_for::<jobs::NewBatch>();
     let mut given = settings.for_serialize().into_generator();
@@ -42,12 +44,19 @@ pub(super) fn schemas() -> Map<String, Value> {
     given.subschema_for::<openai_api::Embeddings<'_>>();
     given.subschema_for::<openai_api::ChatCompletion<'_>>();
     given.subschema_for::<openai_api::Completion<'_>>();
+    given.subschema_for::<ollama_api::Part<'_>>();
+    given.subschema_for::<ollama_api::Models>();
+    given.subschema_for::<ollama_api::Show>();
+    given.subschema_for::<ollama_api::Version>();
+    given.subschema_for::<ollama_api::Embeddings<'_>>();
+    given.subschema_for::<ollama_api::Embedding>();
     given.subschema_for::<jobs::Predictions>();
     given.subschema_for::<jobs::Secret>();
     given.subschema_for::<rest::Models<'_>>();
     given.subschema_for::<rest::ModelConfig<'_>>();
     given.subschema_for::<rest::Statistics<'_>>();
     given.subschema_for::<rest::IndexRow<'_>>();
+    given.subschema_for::<shared_memory::RegionStatus>();
     given.subschema_for::<rest::Done<'_>>();
     given.subschema_for::<rest::LogSettings>();
     let mut all = taken.take_definitions(true);
@@ -57,6 +66,7 @@ pub(super) fn schemas() -> Map<String, Value> {
         generate::schemas(),
         infer::schemas(),
         jsonrpc::schemas(),
+        ollama::schemas(),
         openai::schemas(),
         predict::schemas(),
         repository::schemas(),

@@ -16,6 +16,17 @@ pub(super) fn schemas() -> Value {
                 },
             },
         },
+        "Nothing": {"type": "object"},
+        "SharedMemoryRegions": list_of("SharedMemoryRegion"),
+        "PushedModel": {
+            "type": "object",
+            "required": ["name", "version", "manifest"],
+            "properties": {
+                "name": text("The model's name."),
+                "version": text("The version that it has become, or was already."),
+                "manifest": text("SHA-256 of the list of its files: members with the same have the same files."),
+            },
+        },
         "NodeChange": {
             "type": "object",
             "required": ["node", "name", "done", "absent"],

@@ -18,7 +18,17 @@ pub(super) fn schemas() -> Value {
     });
     let mut chat = options();
     chat["messages"] = json!({"type": "array", "items": message, "minItems": 1});
-    chat["tools"] = json!({"type": "array", "items": {"type": "object"}, "description": "For the model's chat template."});
+    chat["tools"] =
+        json!({"type": "array", "items": {"type": "object"}, "description": "What the model may call."});
+    chat["tool_choice"] = json!({
+        "description": "Whether it does: as it thinks best, never, at least one tool, or this one.",
+        "anyOf": [{"enum": ["auto", "none", "required"]}, {"type": "object", "required": ["function"]}],
+        "default": "auto",
+    });
+    chat["chat_template_kwargs"] = json!({
+        "type": "object",
+        "description": "What the model's chat template is told, such as `enable_thinking`.",
+    });
     chat["logprobs"] = json!({"type": "boolean", "description": "Tell how likely each token was."});
     chat["top_logprobs"] = count("So many likely tokens are told beside each, at most 20.");
     let mut plain = options();
@@ -59,11 +69,25 @@ fn options() -> Value {
         "temperature": number("0 always takes the likeliest token."),
         "top_p": number("Draws from the likeliest tokens only, which together have this probability."),
         "top_k": {"type": "integer", "description": "Draws from so many of the likeliest tokens only."},
+        "min_p": number("Draws from tokens only that are at least so likely, as a part of the likeliest one's probability."),
         "repetition_penalty": number("Above 1, tokens that were there before become less likely."),
         "seed": {"type": "integer", "description": "The same seed gives the same text again."},
         "stop": {
             "description": "Texts that end the answer, and are no part of it: at most 16.",
             "anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}, "maxItems": 16}],
+        },
+        "response_format": {
+            "type": "object",
+            "description": "What the answer must look like: every token keeps to it.",
+            "required": ["type"],
+            "properties": {
+                "type": {"enum": ["text", "json_object", "json_schema"]},
+                "json_schema": {
+                    "type": "object",
+                    "required": ["schema"],
+                    "properties": {"schema": {"type": "object", "description": "A JSON Schema."}},
+                },
+            },
         },
         "n": {"type": "integer", "minimum": 1, "maximum": 8, "description": "How many answers."},
         "stream": flag("Whether the answer comes token by token."),

@@ -59,6 +59,7 @@ async fn opened(serving: &mut JoinSet<()>) -> WebSocketStream<DuplexStream> {
     let origin = Origin { address: [127, 0, 0, 1].into(), certificate: None };
     let asking = Asking {
         gateway: Arc::new(gateway),
+        id: String::new(),
         origin,
         shown: http::HeaderMap::new(),
         timeout: None,

@@ -1,9 +1,9 @@
 //! What callers keep beside their jobs.
 
-use rusqlite::{OptionalExtension as _, Row, params};
+use rusqlite::{OptionalExtension as _, Row, ToSql, params};
 
-use super::{Body, Table, rows::sql};
-use crate::{Document, JobId, Kind, NewDocument, Owner, Status, StoreError, UnixMs};
+use super::{Body, PAGE_MAX, Table, Written, rows::sql};
+use crate::{Document, JobId, Kind, NewDocument, Owner, Page, Position, Status, StoreError, UnixMs};
 
 const DOCUMENT: &str = "number, kind, owner, head, created_at, expires_at, bytes";
 
@@ -12,11 +12,11 @@ impl Table {
         &mut self,
         id: JobId,
         document: &NewDocument,
-        body: &Body,
+        (body, written): (Body, Written),
         now: UnixMs,
     ) -> Result<Document, StoreError> {
         self.check_room(body.len())?;
-        let in_row = match body {
+        let in_row = match &body {
             Body::Row(bytes) => Some(bytes.as_ref()),
             Body::File { .. } => None,
         };
@@ -36,6 +36,7 @@ impl Table {
             ],
         )?;
         self.used.bytes += body.len();
+        self.written.push(written);
         self.document(id)?.ok_or_else(|| StoreError::Broken("a document vanished".to_owned()))
     }
 
@@ -60,18 +61,25 @@ impl Table {
         Ok(body.optional()?)
     }
 
-    pub(in crate::sqlite) fn documents(
-        &self,
-        kind: Kind,
-        owner: Option<Owner>,
-    ) -> Result<Vec<Document>, StoreError> {
+    pub(in crate::sqlite) fn documents(&self, kind: Kind, page: &Page) -> Result<Vec<Document>, StoreError> {
+        let Position { created_at, number } = page.behind.unwrap_or(Position::LATEST);
         let select = format!(
-            "SELECT {DOCUMENT} FROM documents WHERE kind = ?1 AND (?2 IS NULL OR owner = ?2) ORDER BY seq DESC LIMIT 1000"
+            "SELECT {DOCUMENT} FROM documents WHERE kind = ?1 AND (?2 IS NULL OR owner = ?2) AND \
+             (created_at, number) < (?3, ?4) ORDER BY created_at DESC, number DESC LIMIT ?5"
         );
         let mut found = self.db.prepare_cached(&select)?;
-        let owner = owner.as_ref().map(Owner::as_bytes);
-        let found = found.query_map(params![kind.as_str(), owner], |row| self.read(row))?;
+        let owner = page.owner.as_ref().map(Owner::as_bytes);
+        let wanted = params![kind.as_str(), owner, sql(created_at), number, page.count.min(PAGE_MAX)];
+        let found = found.query_map(wanted, |row| self.read(row))?;
         Ok(found.collect::<Result<_, _>>()?)
+    }
+
+    /// Gives the file that nobody needs any more.
+    pub(in crate::sqlite) fn remove_document(&mut self, id: JobId) -> Result<Vec<String>, StoreError> {
+        if id.member != self.member {
+            return Ok(Vec::new());
+        }
+        self.forget_documents("number = ?1", id.number.cast_signed())
     }
 
     pub(in crate::sqlite) fn counts(&self, batch: u64) -> Result<Vec<(Status, u64)>, StoreError> {
@@ -85,11 +93,15 @@ impl Table {
         Ok(counts.collect::<Result<_, _>>()?)
     }
 
-    /// Deletes what is over, and gives the files that it was in.
-    pub(super) fn forget_documents(&mut self, now: UnixMs) -> Result<Vec<String>, StoreError> {
+    /// Deletes documents, and gives the files that they were in.
+    pub(super) fn forget_documents(
+        &mut self,
+        which: &str,
+        param: impl ToSql,
+    ) -> Result<Vec<String>, StoreError> {
         let mut over =
-            self.db.prepare_cached("DELETE FROM documents WHERE expires_at <= ?1 RETURNING file, bytes")?;
-        let over = over.query_map([sql(now)], |row| {
+            self.db.prepare_cached(&format!("DELETE FROM documents WHERE {which} RETURNING file, bytes"))?;
+        let over = over.query_map([param], |row| {
             Ok((row.get::<_, Option<String>>(0)?, row.get::<_, i64>(1)?.cast_unsigned()))
         })?;
         let over: Vec<_> = over.collect::<Result<_, _>>()?;
@@ -100,8 +112,10 @@ impl Table {
 
     fn read(&self, row: &Row<'_>) -> rusqlite::Result<Document> {
         let time = |column: &str| row.get::<_, i64>(column).map(i64::cast_unsigned);
+        let is_batch = row.get_ref("kind")?.as_str()? == Kind::Batch.as_str();
         Ok(Document {
             id: JobId { member: self.member, number: time("number")? },
+            kind: if is_batch { Kind::Batch } else { Kind::File },
             owner: Owner::from_bytes(row.get_ref("owner")?.as_blob()?).unwrap_or_default(),
             head: row.get("head")?,
             created_at: time("created_at")?,

@@ -6,7 +6,7 @@ use rusqlite::params;
 use tracing::info;
 
 use super::{Table, millis, rows, rows::sql};
-use crate::{ATTEMPTS_MAX, Status, StoreError, UnixMs};
+use crate::{ATTEMPTS_MAX, Kind, Status, StoreError, UnixMs};
 
 /// Jobs that are looked at for one reason in one step: the others wait for the next, and live callers are not held up.
 const STEP: i64 = 500;
@@ -18,18 +18,23 @@ impl Table {
     /// Ends the leases of the last process. What it ran is run again, unless that was so long ago that its callers have
     /// looked for another way.
     pub(in crate::sqlite) fn recover(&mut self, now: UnixMs) -> Result<(), StoreError> {
+        self.release_all(now)?;
         let old = now.saturating_sub(millis(UNKNOWN_AFTER));
         let running = self.jobs("status = 'running' ORDER BY seq", ())?;
         for job in &running {
-            let lease: Option<i64> = self.db.query_row(
-                "SELECT lease_until FROM jobs WHERE number = ?1",
+            let (lease, is_copied): (Option<i64>, bool) = self.db.query_row(
+                "SELECT lease_until, coalesce(copy IN ('open', 'ask'), 0) FROM jobs WHERE number = ?1",
                 [job.id.number.cast_signed()],
-                |row| row.get(0),
+                |row| Ok((row.get(0)?, row.get(1)?)),
             )?;
-            if lease.is_some_and(|lease| lease < sql(old)) {
+            // Of one that is copied, the engine knows whether others have run it.
+            if !is_copied && lease.is_some_and(|lease| lease < sql(old)) {
                 let reason = "it ran when this member ended, and whether it was done is not known: run it again if it may \
                               run twice";
                 self.fail(job, reason, now)?;
+            } else if job.tries >= ATTEMPTS_MAX {
+                // One that ends the process would do so at every start.
+                self.fail(job, "this member ended while it ran, and it was the last attempt", now)?;
             } else {
                 self.put_back(job, "this member ended while it ran", now, now)?;
             }
@@ -37,7 +42,44 @@ impl Table {
         if !running.is_empty() {
             info!(jobs = running.len(), "jobs that ran when this member ended wait for another try");
         }
+        let parts = self.jobs(
+            "batch IN (SELECT DISTINCT batch FROM jobs WHERE batch IS NOT NULL EXCEPT SELECT number FROM documents) \
+             AND ended_at IS NULL",
+            (),
+        )?;
+        for part in &parts {
+            let reason =
+                "this member ended before it had taken the whole batch, for which there was no receipt";
+            self.finish(part, Status::Canceled, &rows::with_attempt(part, reason, now), now)?;
+        }
         self.tell();
+        Ok(())
+    }
+
+    /// Keeps the answers of a batch until all of them can be fetched, and from then on as long as any answer.
+    fn keep_batches(&mut self, now: UnixMs) -> Result<(), StoreError> {
+        let batches = {
+            // The plus keeps SQLite from reading all parts of all batches by their index.
+            let mut due = self.db.prepare_cached(
+                "SELECT DISTINCT batch FROM jobs WHERE expires_at <= ?1 AND +batch IS NOT NULL LIMIT ?2",
+            )?;
+            let due = due.query_map(params![sql(now), STEP], |row| row.get::<_, i64>(0))?;
+            due.collect::<Result<Vec<_>, _>>()?
+        };
+        for batch in batches {
+            let ended: i64 = self.db.query_row(
+                "SELECT max(coalesce(ended_at, ?2)) FROM jobs WHERE batch = ?1",
+                params![batch, sql(now)],
+                |row| row.get(0),
+            )?;
+            let kept_until = ended.saturating_add(sql(millis(self.limits.results_for)));
+            if kept_until > sql(now) {
+                self.run(
+                    "UPDATE jobs SET expires_at = ?2 WHERE batch = ?1 AND expires_at <= ?3",
+                    params![batch, kept_until, sql(now)],
+                )?;
+            }
+        }
         Ok(())
     }
 
@@ -46,7 +88,8 @@ impl Table {
         now: UnixMs,
     ) -> Result<(Option<UnixMs>, Vec<String>), StoreError> {
         let due = params![sql(now), STEP];
-        for job in self.jobs("ended_at IS NULL AND cancel_at <= ?1 LIMIT ?2", due)? {
+        // What is held may have ended in time elsewhere.
+        for job in self.jobs("ended_at IS NULL AND cancel_at <= ?1 AND status <> 'held' LIMIT ?2", due)? {
             self.finish(&job, Status::Canceled, &rows::with_attempt(&job, "its time was over", now), now)?;
         }
         for job in self.jobs("status = 'running' AND lease_until <= ?1 LIMIT ?2", due)? {
@@ -62,19 +105,44 @@ impl Table {
             self.run("UPDATE jobs SET status = 'waiting' WHERE number = ?1", [job.id.number.cast_signed()])?;
             self.changed(job.id)?;
         }
-        let mut files = self.forget_documents(now)?;
-        for job in self.jobs("expires_at <= ?1 LIMIT ?2", due)? {
-            files.extend(self.delete(&job)?);
+        self.keep_batches(now)?;
+        let mut files = self.forget_documents("expires_at <= ?1", sql(now))?;
+        let over = self.jobs("expires_at <= ?1 LIMIT ?2", due)?;
+        for job in &over {
+            files.extend(self.delete(job)?);
+        }
+        if over.iter().any(|job| job.custom_id.is_some()) {
+            // A batch goes with its last job.
+            let empty = "kind = ?1 AND number NOT IN (SELECT batch FROM jobs WHERE batch IS NOT NULL)";
+            files.extend(self.forget_documents(empty, Kind::Batch.as_str())?);
         }
         let next: Option<i64> = self.db.query_row(
             "SELECT min(at) FROM (SELECT min(scheduled_at) AS at FROM jobs WHERE status = 'delayed' UNION ALL \
              SELECT min(lease_until) FROM jobs WHERE status = 'running' UNION ALL \
-             SELECT min(cancel_at) FROM jobs WHERE ended_at IS NULL AND cancel_at IS NOT NULL UNION ALL \
+             SELECT min(cancel_at) FROM jobs WHERE ended_at IS NULL AND cancel_at IS NOT NULL AND status <> 'held' \
+             UNION ALL \
              SELECT min(expires_at) FROM documents UNION ALL \
              SELECT min(expires_at) FROM jobs WHERE expires_at IS NOT NULL)",
             (),
             |row| row.get(0),
         )?;
-        Ok((next.map(i64::cast_unsigned), files))
+        let next = next.map(i64::cast_unsigned);
+        let next = if self.shrink()? { Some(next.unwrap_or(UnixMs::MAX).min(now + 1)) } else { next };
+        Ok((next, files))
+    }
+
+    /// Gives some of the file back to the disk where most of it is empty. Says whether there is more to give.
+    fn shrink(&self) -> Result<bool, StoreError> {
+        /// Pages that one step moves: 4 MiB.
+        const PAGES: i64 = 1024;
+        let number = |pragma: &str| self.db.pragma_query_value(None, pragma, |row| row.get::<_, i64>(0));
+        let free = number("freelist_count")?;
+        let all = number("page_count")?;
+        // What is left is written to again soon.
+        if free < 4 * PAGES || 2 * free < all || number("auto_vacuum")? == 0 {
+            return Ok(false);
+        }
+        self.db.execute_batch(&format!("PRAGMA incremental_vacuum({PAGES})"))?;
+        Ok(true)
     }
 }

@@ -2,22 +2,61 @@
 
 use std::{path::Path, time::Duration};
 
-use rusqlite::{Connection, ErrorCode};
+use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tracing::warn;
+
+use crate::UnixMs;
 
 const SCHEMA: &str = include_str!("../schema.sql");
 
 /// The format that this version writes.
-const VERSION: i64 = 1;
+const VERSION: i64 = 4;
 
-pub(super) fn connect(path: &Path) -> rusqlite::Result<Connection> {
+/// What makes the second format of the first.
+const FROM_FIRST: &str = "ALTER TABLE jobs ADD COLUMN change INTEGER NOT NULL DEFAULT 0; \
+                          CREATE INDEX jobs_by_change ON jobs (change); \
+                          UPDATE jobs SET batch = coalesce((SELECT number FROM documents WHERE kind = 'batch' AND \
+                          CAST(body AS TEXT) = printf('%u', batch)), batch) WHERE batch IS NOT NULL; \
+                          UPDATE documents SET expires_at = 9223372036854775807, head = json_set(head, '$.total', \
+                          (SELECT count(*) FROM jobs WHERE batch = documents.number)) WHERE kind = 'batch'";
+
+/// What makes the third format of the second.
+const FROM_SECOND: &str = "ALTER TABLE jobs ADD COLUMN broker TEXT; ALTER TABLE notices ADD COLUMN broker TEXT; \
+                           DROP INDEX notices_by_time; CREATE INDEX notices_by_time ON notices (broker, due_at)";
+
+/// What makes the fourth format of the third.
+const FROM_THIRD: &str = "ALTER TABLE jobs ADD COLUMN copy TEXT; ALTER TABLE jobs ADD COLUMN known_as TEXT; \
+                          ALTER TABLE jobs ADD COLUMN copies INTEGER NOT NULL DEFAULT 0; \
+                          CREATE INDEX jobs_by_copy ON jobs (copy, number) WHERE copy IS NOT NULL; \
+                          CREATE UNIQUE INDEX jobs_by_name ON jobs (known_as) WHERE known_as IS NOT NULL";
+
+/// Longest file that is read whole at the start, in bytes, to find damage: a few seconds on a slow card. In a longer one it
+/// shows where it is met.
+const CHECKED_MAX: u64 = 256 << 20;
+
+/// A second connection, which changes nothing.
+pub(super) fn connect_to_read(path: &Path) -> rusqlite::Result<Connection> {
+    let db = Connection::open_with_flags(
+        path,
+        OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX,
+    )?;
+    db.set_prepared_statement_cache_capacity(64);
+    db.busy_timeout(Duration::from_secs(5))?;
+    Ok(db)
+}
+
+pub(super) fn connect(path: &Path, now: UnixMs) -> rusqlite::Result<Connection> {
     let db = Connection::open(path)?;
     db.set_prepared_statement_cache_capacity(64);
     // Somebody may be looking into it with `sqlite3`.
     db.busy_timeout(Duration::from_secs(5))?;
+    // In force where the file is new: it becomes shorter again when jobs are deleted.
+    db.pragma_update(None, "auto_vacuum", "INCREMENTAL")?;
     db.pragma_update_and_check(None, "journal_mode", "WAL", |_| Ok(()))?;
     db.pragma_update(None, "synchronous", "FULL")?;
-    let found: String = db.query_row("PRAGMA quick_check(1)", (), |row| row.get(0))?;
+    let is_short = std::fs::metadata(path).is_ok_and(|file| file.len() <= CHECKED_MAX);
+    let check = if is_short { "PRAGMA quick_check(1)" } else { "SELECT 'ok' FROM sqlite_schema LIMIT 1" };
+    let found: String = db.query_row(check, (), |row| row.get(0))?;
     if found != "ok" {
         return Err(rusqlite::Error::SqliteFailure(
             rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_CORRUPT),
@@ -32,10 +71,31 @@ pub(super) fn connect(path: &Path) -> rusqlite::Result<Connection> {
             Some(reason),
         ));
     }
-    if version == 0 {
-        db.execute_batch(&format!("BEGIN; {SCHEMA}; PRAGMA user_version = {VERSION}; COMMIT"))?;
-    }
+    let missing: &[&str] = match version {
+        0 => {
+            note_begin(&db, now)?;
+            &[SCHEMA]
+        }
+        1 => &[FROM_FIRST, FROM_SECOND, FROM_THIRD],
+        2 => &[FROM_SECOND, FROM_THIRD],
+        3 => &[FROM_THIRD],
+        _ => return Ok(db),
+    };
+    let missing = missing.join("; ");
+    db.execute_batch(&format!("BEGIN; {missing}; PRAGMA user_version = {VERSION}; COMMIT"))?;
     Ok(db)
+}
+
+/// Notes when the file is begun, where SQLite has room for a number of the program's own: in seconds.
+fn note_begin(db: &Connection, now: UnixMs) -> rusqlite::Result<()> {
+    // A second later: what was taken just before was in another file.
+    let seconds = u32::try_from(now / 1000 + 1).unwrap_or(u32::MAX);
+    db.pragma_update(None, "application_id", seconds.cast_signed())
+}
+
+pub(super) fn begun_at(db: &Connection) -> rusqlite::Result<UnixMs> {
+    let seconds: i32 = db.pragma_query_value(None, "application_id", |row| row.get(0))?;
+    Ok(u64::from(seconds.cast_unsigned()) * 1000)
 }
 
 /// Puts the log of a damaged database beside it: the new one would take it for its own.

@@ -1,4 +1,5 @@
-//! Jobs: each that got a receipt must have its answer in the end, whatever was killed meanwhile.
+//! Jobs: each that got a receipt must have its answer in the end, whatever was killed meanwhile, the servers with copies of
+//! jobs included.
 
 use std::{sync::Arc, time::Duration};
 
@@ -23,8 +24,12 @@ pub(super) async fn hand_in(shared: Arc<Shared>) {
     while !shared.enough.is_cancelled() {
         number += 1;
         let address = shared.gateways[number as usize % shared.gateways.len()];
-        if let Ok(Some(path)) = timeout(RECEIPT_WITHIN, submit(&mut Http::new(address), number)).await {
-            receipts.push((number, path));
+        if let Ok(Some(receipt)) = timeout(RECEIPT_WITHIN, submit(&mut Http::new(address), number)).await {
+            let mut tally = shared.tally();
+            tally.jobs += 1;
+            tally.jobs_copied += u64::from(receipt.is_copied);
+            drop(tally);
+            receipts.push((number, receipt.path));
         }
         tokio::select! {
             () = sleep(EVERY) => {}
@@ -42,12 +47,18 @@ pub(super) async fn hand_in(shared: Arc<Shared>) {
     }
 }
 
-/// The path of the job, if there is a receipt for it.
-async fn submit(http: &mut Http, number: u32) -> Option<String> {
+struct Receipt {
+    path: String,
+    /// Whether other machines have the job, too.
+    is_copied: bool,
+}
+
+/// `None`: the job was not taken.
+async fn submit(http: &mut Http, number: u32) -> Option<Receipt> {
     let body = format!(r#"{{"model":"add","input":{{"a":[{number}.0],"b":[1.0]}}}}"#);
     let answer = http.post("/v1/predictions", &[], body.as_bytes()).await.ok()?;
     let path = answer.header("location").filter(|_| answer.status == 201)?;
-    Some(path.to_owned())
+    Some(Receipt { path: path.to_owned(), is_copied: answer.json()["durability"] == "cluster" })
 }
 
 async fn answered(http: &mut Http, number: u32, path: &str, until: Instant) -> Result<(), String> {

@@ -8,6 +8,8 @@
 
 mod jobs;
 mod pure;
+mod texts;
+mod versions;
 mod walker;
 
 use std::{
@@ -15,7 +17,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -23,18 +25,27 @@ use std::{
 use anyhow::Context as _;
 use lineside_client::Client;
 use tokio::{
+    sync::Notify,
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::tally::{Promise, Tally, is_allowed};
+use super::{
+    changes,
+    schedule::GATEWAYS,
+    tally::{Promise, Tally, is_allowed},
+};
 use crate::{
     Http,
     ledger::{Ended, Ledger, Sums},
     question::{Input, ModelReply, Question, Sequence, Values, ask_http, ask_quic, ask_rpc},
 };
 use walker::Walker;
+
+pub use texts::Texts;
+pub(super) use texts::{TEXT_MODEL, undisturbed};
+pub(super) use versions::{PUSHED_MODEL, PUSHED_ONNX};
 
 /// What each request may take, all repeats of its caller included.
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
@@ -100,7 +111,29 @@ pub(super) struct Shared {
     burst_ended: Mutex<Option<Instant>>,
     hanging_up: AtomicBool,
     answers: AtomicU64,
+    /// Texts that are being written, and that more are wanted.
+    texts_running: AtomicUsize,
+    text_wanted: Notify,
+    /// How often each gateway was killed.
+    gateway_deaths: [AtomicU64; GATEWAYS.len()],
     enough: CancellationToken,
+}
+
+/// Who asks, and for what.
+pub(super) struct Options {
+    /// The gateways' addresses for HTTP.
+    pub(super) gateways: Vec<SocketAddr>,
+    pub(super) client: Client,
+    /// Pushes and removes models.
+    pub(super) admin: Client,
+    /// The nodes' names by their id.
+    pub(super) names: BTreeMap<String, String>,
+    /// Requests in a second, in calm.
+    pub(super) rate: u32,
+    pub(super) seed: u64,
+    pub(super) length: Duration,
+    /// The text that the language model writes when nothing breaks.
+    pub(super) text: String,
 }
 
 /// The load at work.
@@ -110,13 +143,8 @@ pub(super) struct Load {
 }
 
 impl Load {
-    pub(super) fn start(
-        gateways: Vec<SocketAddr>,
-        client: Client,
-        names: BTreeMap<String, String>,
-        rate: u32,
-        seed: u64,
-    ) -> Self {
+    pub(super) fn start(options: Options) -> Self {
+        let Options { gateways, client, admin, names, rate, seed, length, text } = options;
         let shared = Arc::new(Shared {
             ledger: Ledger::new(),
             tally: Mutex::default(),
@@ -129,6 +157,9 @@ impl Load {
             burst_ended: Mutex::new(None),
             hanging_up: AtomicBool::new(false),
             answers: AtomicU64::new(0),
+            texts_running: AtomicUsize::new(0),
+            text_wanted: Notify::new(),
+            gateway_deaths: Default::default(),
             enough: CancellationToken::new(),
         });
         let mut tasks = JoinSet::new();
@@ -138,6 +169,8 @@ impl Load {
         }
         tasks.spawn(pure::hang_up(Arc::clone(&shared)));
         tasks.spawn(jobs::hand_in(Arc::clone(&shared)));
+        tasks.spawn(texts::ask(Arc::clone(&shared), text.into()));
+        tasks.spawn(versions::change(Arc::clone(&shared), admin, changes::draw(seed, length)));
         Self { shared, tasks }
     }
 
@@ -183,6 +216,12 @@ impl Shared {
     /// Has callers hang up, or no longer.
     pub(super) fn hang_up(&self, on: bool) {
         self.hanging_up.store(on, Relaxed);
+    }
+
+    /// A member was killed. Where it is a gateway, the texts that it sent by HTTP ended with it.
+    pub(super) fn killed(&self, member: &str) {
+        let gateway = GATEWAYS.iter().position(|name| *name == member);
+        gateway.into_iter().for_each(|gateway| _ = self.gateway_deaths[gateway].fetch_add(1, Relaxed));
     }
 
     /// Whether there is, or just was, more load than was planned for.

@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time::{sleep, timeout};
 
-use super::{DEADLINE, GRACE, Request, Shared, Way};
+use super::{DEADLINE, GRACE, PUSHED_MODEL, Request, Shared, Way};
 use crate::{
     Http,
     ledger::Ended,
@@ -22,6 +22,8 @@ const TRY_WITHIN: Duration = Duration::from_secs(3);
 const ROUNDS: i64 = 1_000;
 /// One request in so many is slow.
 const SLOW_ONE_IN: u64 = 50;
+/// One in so many goes to the model whose versions come and go.
+const PUSHED_ONE_IN: u64 = 9;
 
 /// How often a caller hangs up, while some do.
 const HANG_UP_EVERY: Duration = Duration::from_millis(50);
@@ -50,10 +52,19 @@ fn slow(a: [f32; 2], b: [f32; 2]) -> Question {
 /// A sum from its beginning to its end.
 pub(super) async fn ask(shared: Arc<Shared>, number: u64) {
     let (a, b, sum) = numbers(number);
-    let is_slow = number.is_multiple_of(SLOW_ONE_IN);
-    let question = if is_slow { slow(a, b) } else { Question::sum(a, b) };
     let way = Way::ALL[(number % Way::ALL.len() as u64) as usize];
-    let kind = if is_slow { "slow" } else { way.as_str() };
+    let (question, kind) = if number.is_multiple_of(SLOW_ONE_IN) {
+        (slow(a, b), "slow")
+    } else if number.is_multiple_of(PUSHED_ONE_IN) {
+        (Question { model: PUSHED_MODEL, ..Question::sum(a, b) }, "pushed")
+    } else {
+        (Question::sum(a, b), way.as_str())
+    };
+    // The sums of each of its versions are larger by that one's number.
+    let right = |version: Option<u64>| match version {
+        Some(version) if question.model == PUSHED_MODEL => sum.map(|sum| sum + version as f32),
+        Some(_) | None => sum,
+    };
     let mut request = Request::begin(&shared, kind, Promise::Pure);
     let mut gateway = (number / Way::ALL.len() as u64 % 2) as usize;
     let ended = loop {
@@ -63,11 +74,15 @@ pub(super) async fn ask(shared: Arc<Shared>, number: u64) {
         let asked = shared.ask(way, gateway, &question, left, within).await;
         gateway = (gateway + 1) % shared.gateways.len();
         let ended = match asked {
-            Ok(ModelReply::Answer { values, node }) if values == sum => {
+            Ok(ModelReply::Answer { values, node, version }) if values == right(version) => {
                 break Ended::Answered { node: shared.name(&node) };
             }
-            Ok(ModelReply::Answer { values, node }) => {
-                let what = format!("{a:?} + {b:?} is not {values:?}, as {} says", shared.name(&node));
+            Ok(ModelReply::Answer { values, node, version }) => {
+                let node = shared.name(&node);
+                let version = version.unwrap_or_default();
+                let model = question.model;
+                let what =
+                    format!("{a:?} + {b:?} is not {values:?}, as {model} version {version} on {node} says");
                 break Ended::Wrong { what };
             }
             Ok(ModelReply::Fault { code, retryable, .. }) => {

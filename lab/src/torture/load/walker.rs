@@ -147,7 +147,7 @@ impl Walker {
             let question = Self::question(&self.place, number);
             let asked = shared.ask(self.way, self.gateway, &question, left, Self::within(left)).await;
             let ended = match asked {
-                Ok(ModelReply::Answer { values, node }) => {
+                Ok(ModelReply::Answer { values, node, .. }) => {
                     break self.answered(number, &values, &shared.name(&node));
                 }
                 Ok(ModelReply::Fault { code, executed: Executed::No, retryable: true }) => {
@@ -216,7 +216,7 @@ impl Walker {
             let question = Self::question(&place, 0.0);
             let left = request.left();
             let ended = match shared.ask(self.way, gateway, &question, left, left + GRACE).await {
-                Ok(ModelReply::Answer { values, node }) => {
+                Ok(ModelReply::Answer { values, node, .. }) => {
                     shared.tally().looked_up += 1;
                     let total = values.first().copied().unwrap_or(f32::NAN);
                     let what = format!("{} had {}, and has {total} after {number} once", place.id, place.sum);

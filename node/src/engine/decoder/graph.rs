@@ -1,10 +1,12 @@
-//! What kind of language model a graph is, and a remedy for quantised products that would be slow.
+//! What kind of language model a graph is, and remedies for what would be slow in it. ONNX Runtime has no options for them,
+//! so they are written into the graph's bytes.
 //!
-//! `MatMulNBits` computes in 8-bit integers where its attribute `accuracy_level` is 4, and in floating point otherwise: 3 to
-//! 38 times slower per token. Common exporters leave the attribute out. ONNX Runtime has no option for it, so it is written
-//! into the graph's bytes.
+//! - `MatMulNBits` computes in 8-bit integers where its attribute `accuracy_level` is 4, and in floating point otherwise: 3
+//!   to 38 times slower per token. Common exporters leave the attribute out.
+//! - Most graphs score the whole vocabulary behind each token of a prompt, a quarter of the work of reading it. Only the
+//!   scores behind the last one are ever used.
 
-use std::collections::HashSet;
+use std::{borrow::Cow, collections::HashSet};
 
 use crate::engine::trim::{Field, fields, read, varint};
 
@@ -13,14 +15,18 @@ const MODEL_GRAPH: u64 = 7;
 const GRAPH_NODE: u64 = 1;
 const GRAPH_INITIALIZER: u64 = 5;
 const NODE_INPUT: u64 = 1;
+const NODE_OUTPUT: u64 = 2;
 const NODE_OPERATOR: u64 = 4;
 const NODE_ATTRIBUTE: u64 = 5;
 const ATTRIBUTE_NAME: u64 = 1;
 const ATTRIBUTE_INT: u64 = 3;
 const ATTRIBUTE_TYPE: u64 = 20;
 const ATTRIBUTE_TYPE_INT: u64 = 2;
+const TENSOR_DIM: u64 = 1;
 const TENSOR_TYPE: u64 = 2;
+const TENSOR_TYPE_INT64: u64 = 7;
 const TENSOR_NAME: u64 = 8;
+const TENSOR_BYTES: u64 = 9;
 
 /// ONNX's numbers of the element types FLOAT, FLOAT16 and BFLOAT16.
 const FLOATS: [u64; 3] = [1, 10, 16];
@@ -31,6 +37,13 @@ const ZERO_POINTS: usize = 3;
 const ACCURACY: &str = "accuracy_level";
 const ACCURACY_INT8: u64 = 4;
 
+/// Longest file, in bytes, that is rewritten for the last position alone. A longer one has its weights in it, and the memory of a
+/// small machine would not hold them three times.
+const REWRITTEN_BYTES_MAX: usize = 256 << 20;
+
+/// The constant -1, by which the last position is taken; what is taken is called as where it comes from, with this behind.
+const LAST: &str = "lineside/last";
+
 /// What was found.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Graph {
@@ -40,18 +53,19 @@ pub(super) struct Graph {
     pub(super) mixes_rows: bool,
     /// It multiplies 8-bit numbers with signed weights, perhaps.
     pub(super) has_signed_products: bool,
-    /// The whole model with the attribute, where it was missing.
-    pub(super) mended: Option<Mended>,
+    /// The whole model with its remedies, where it needs any.
+    pub(super) rewritten: Option<Rewritten>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Mended {
+pub(super) struct Rewritten {
     pub(super) bytes: Vec<u8>,
-    pub(super) nodes: usize,
+    /// Products that had no accuracy level.
+    pub(super) slow_products: usize,
 }
 
-/// Looks at a model's bytes; `None` if they are no model.
-pub(super) fn look(model: &[u8]) -> Option<Graph> {
+/// Looks at a model's bytes, whose scores are called `logits`; `None` if they are no model.
+pub(super) fn look(model: &[u8], logits: &str) -> Option<Graph> {
     let outer = fields(model)?;
     let at = outer.iter().find(|field| field.number == MODEL_GRAPH)?.body.clone()?;
     let graph = &model[at];
@@ -74,43 +88,119 @@ pub(super) fn look(model: &[u8]) -> Option<Graph> {
             _ => {}
         }
     }
-    if !slow.is_empty() {
-        found.mended = mend(model, &outer, graph, &parts, &slow);
-    }
+    let head = if model.len() <= REWRITTEN_BYTES_MAX { head_of(graph, &parts, logits) } else { None };
+    found.rewritten = rewrite(model, &outer, graph, &parts, &slow, head);
     Some(found)
 }
 
-/// The model with the attribute at these nodes, but for those with zero points in floating point, which it would break.
-fn mend(model: &[u8], outer: &[Field], graph: &[u8], parts: &[Field], slow: &[usize]) -> Option<Mended> {
+/// The product that gives the scores, by its place among the parts.
+fn head_of(graph: &[u8], parts: &[Field], logits: &str) -> Option<usize> {
+    let mut wanted = logits;
+    // The nodes are in the order in which they run.
+    for (index, part) in parts.iter().enumerate().rev().filter(|(_, part)| part.number == GRAPH_NODE) {
+        let node = &graph[part.body.clone()?];
+        let inner = fields(node)?;
+        if text(node, &inner, NODE_OUTPUT) != Some(wanted) {
+            continue;
+        }
+        match text(node, &inner, NODE_OPERATOR)? {
+            "MatMul" | "MatMulNBits" => return Some(index),
+            "Cast" => wanted = text(node, &inner, NODE_INPUT)?,
+            _ => return None,
+        }
+    }
+    None
+}
+
+/// The model with both remedies; products with zero points in floating point get no accuracy level, which would break them.
+fn rewrite(
+    model: &[u8],
+    outer: &[Field],
+    graph: &[u8],
+    parts: &[Field],
+    slow: &[usize],
+    head: Option<usize>,
+) -> Option<Rewritten> {
+    if slow.is_empty() && head.is_none() {
+        return None;
+    }
     let floats = floating_point(graph, parts)?;
-    let mut nodes = 0;
+    let mut slow_products = 0;
     let mut slow = slow.iter().copied().peekable();
     let mut inside = Vec::with_capacity(graph.len() + 4096);
     for (index, part) in parts.iter().enumerate() {
         let is_slow = slow.next_if_eq(&index).is_some();
-        let node = part.body.clone().map(|body| &graph[body]).filter(|_| is_slow);
-        match node {
-            Some(node) if !has_zero_points_in(node, &floats)? => {
-                inside.extend(message(GRAPH_NODE, &with_accuracy(node)?));
-                nodes += 1;
-            }
-            _ => inside.extend(&graph[part.whole.clone()]),
+        let body = part.body.clone().filter(|_| is_slow || head == Some(index));
+        let Some(mut node) = body.map(|body| Cow::Borrowed(&graph[body])) else {
+            inside.extend(&graph[part.whole.clone()]);
+            continue;
+        };
+        if is_slow && !has_zero_points_in(&node, &floats)? {
+            node = with_accuracy(&node)?.into();
+            slow_products += 1;
         }
+        if head == Some(index) {
+            let (last, behind) = of_last_position(&node)?;
+            inside.extend(message(GRAPH_NODE, &last));
+            node = behind.into();
+        }
+        inside.extend(message(GRAPH_NODE, &node));
     }
-    if nodes == 0 {
-        return None;
+    match head {
+        Some(_) => inside.extend(message(GRAPH_INITIALIZER, &minus_one())),
+        None if slow_products == 0 => return None,
+        None => {}
     }
     let mut bytes = Vec::with_capacity(inside.len() + model.len() - graph.len() + 16);
     for field in outer {
         match field.number {
             MODEL_GRAPH => {
-                bytes.extend(head(MODEL_GRAPH, inside.len()));
+                bytes.extend(head_of_field(MODEL_GRAPH, inside.len()));
                 bytes.append(&mut inside);
             }
             _ => bytes.extend(&model[field.whole.clone()]),
         }
     }
-    Some(Mended { bytes, nodes })
+    Some(Rewritten { bytes, slow_products })
+}
+
+/// A node that takes the last position out of a product's first input `[rows, positions, size]`, and the product of that.
+fn of_last_position(product: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let inner = fields(product)?;
+    let all = text(product, &inner, NODE_INPUT)?;
+    let last = format!("{all}/{LAST}");
+    let axis = [
+        message(ATTRIBUTE_NAME, b"axis"),
+        [varint(ATTRIBUTE_INT << 3), varint(1)].concat(),
+        [varint(ATTRIBUTE_TYPE << 3), varint(ATTRIBUTE_TYPE_INT)].concat(),
+    ];
+    let gather = [
+        message(NODE_INPUT, all.as_bytes()),
+        message(NODE_INPUT, LAST.as_bytes()),
+        message(NODE_OUTPUT, last.as_bytes()),
+        message(NODE_OPERATOR, b"Gather"),
+        message(NODE_ATTRIBUTE, &axis.concat()),
+    ];
+    let first = inner.iter().position(|field| field.number == NODE_INPUT)?;
+    let behind = inner.iter().enumerate().map(|(index, field)| {
+        if index == first {
+            message(NODE_INPUT, last.as_bytes())
+        } else {
+            product[field.whole.clone()].to_vec()
+        }
+    });
+    Some((gather.concat(), behind.collect::<Vec<_>>().concat()))
+}
+
+/// The constant `[-1]`.
+fn minus_one() -> Vec<u8> {
+    [
+        [varint(TENSOR_DIM << 3), varint(1)].concat(),
+        [varint(TENSOR_TYPE << 3), varint(TENSOR_TYPE_INT64)].concat(),
+        message(TENSOR_NAME, LAST.as_bytes()),
+        message(TENSOR_BYTES, &(-1_i64).to_le_bytes()),
+    ]
+    .concat()
 }
 
 /// Names of the constants in floating point.
@@ -176,10 +266,10 @@ fn number(message: &[u8], fields: &[Field], number: u64) -> Option<u64> {
 }
 
 fn message(number: u64, body: &[u8]) -> Vec<u8> {
-    [head(number, body.len()), body.to_vec()].concat()
+    [head_of_field(number, body.len()), body.to_vec()].concat()
 }
 
-fn head(number: u64, length: usize) -> Vec<u8> {
+fn head_of_field(number: u64, length: usize) -> Vec<u8> {
     [varint(number << 3 | 2), varint(length as u64)].concat()
 }
 
@@ -211,28 +301,63 @@ mod tests {
         let product = |level| node("MatMulNBits", &["x", "w", "s", "z"], level);
         let attention = node("GroupQueryAttention", &["q"], None);
         let of = |level| model(&[constant("z", 2), product(level), attention.clone()]);
-        let expected = Mended { bytes: of(Some(4)), nodes: 1 };
+        let expected = Rewritten { bytes: of(Some(4)), slow_products: 1 };
         for level in [None, Some(0), Some(1)] {
-            let found = look(&of(level)).unwrap();
-            assert_eq!((found.mended.as_ref(), found.has_group_query), (Some(&expected), true));
+            let found = look(&of(level), "logits").unwrap();
+            assert_eq!((found.rewritten.as_ref(), found.has_group_query), (Some(&expected), true));
         }
-        assert_eq!(look(&of(Some(4))).unwrap().mended, None);
+        assert_eq!(look(&of(Some(4)), "logits").unwrap().rewritten, None);
     }
 
     #[test]
     fn zero_points_in_floating_point_keep_their_product_as_it_is() {
+        let rewritten = |model: &[u8]| look(model, "logits").unwrap().rewritten;
         let product = node("MatMulNBits", &["x", "w", "s", "z"], None);
-        assert_eq!(look(&model(&[product.clone(), constant("z", 10)])).unwrap().mended, None);
+        assert_eq!(rewritten(&model(&[product.clone(), constant("z", 10)])), None);
         let other = node("MatMulNBits", &["x", "w", "s"], None);
-        assert_eq!(look(&model(&[product, other, constant("z", 10)])).unwrap().mended.unwrap().nodes, 1);
+        assert_eq!(rewritten(&model(&[product, other, constant("z", 10)])).unwrap().slow_products, 1);
+    }
+
+    #[test]
+    fn only_the_last_position_is_scored() {
+        let with_output = |node: &[u8], output: &str| {
+            let body = &node[fields(node).unwrap()[0].body.clone().unwrap()];
+            message(GRAPH_NODE, &[body.to_vec(), message(NODE_OUTPUT, output.as_bytes())].concat())
+        };
+        let product = |input, output| with_output(&node("MatMulNBits", &[input, "w"], Some(4)), output);
+        let cast = with_output(&node("Cast", &["scores"], None), "logits");
+        let body = product("x", "y");
+        let whole = model(&[body.clone(), product("y", "scores"), cast.clone()]);
+        let axis = [
+            message(ATTRIBUTE_NAME, b"axis"),
+            [varint(ATTRIBUTE_INT << 3), varint(1)].concat(),
+            [varint(ATTRIBUTE_TYPE << 3), varint(ATTRIBUTE_TYPE_INT)].concat(),
+        ];
+        let last = [
+            message(NODE_INPUT, b"y"),
+            message(NODE_INPUT, LAST.as_bytes()),
+            message(NODE_OUTPUT, b"y/lineside/last"),
+            message(NODE_OPERATOR, b"Gather"),
+            message(NODE_ATTRIBUTE, &axis.concat()),
+        ];
+        let expected = [
+            body,
+            message(GRAPH_NODE, &last.concat()),
+            product("y/lineside/last", "scores"),
+            cast,
+            message(GRAPH_INITIALIZER, &minus_one()),
+        ];
+        let rewritten = look(&whole, "logits").unwrap().rewritten;
+        assert_eq!(rewritten, Some(Rewritten { bytes: model(&expected), slow_products: 0 }));
+        assert_eq!(look(&whole, "others").unwrap().rewritten, None);
     }
 
     #[test]
     fn bytes_that_are_no_model_are_none() {
         let whole = model(&[node("MatMulNBits", &["x"], None)]);
         for cut in 0..whole.len() {
-            let _ = look(&whole[..cut]); // No panic.
+            let _ = look(&whole[..cut], "logits"); // No panic.
         }
-        assert_eq!(look(&[0xff; 12]), None);
+        assert_eq!(look(&[0xff; 12], "logits"), None);
     }
 }

@@ -3,7 +3,7 @@ use std::fs;
 use tempfile::TempDir;
 
 use super::{super::tokens::tests::bytes_file, *};
-use crate::generate::request::ChatMessage;
+use crate::generate::request::{ChatMessage, TemplateOptions};
 
 struct Folder(TempDir);
 
@@ -53,7 +53,8 @@ fn a_folder_of_onnx_runtime_genai_is_read_as_it_is() {
     assert_eq!(read.end_tokens, [7, 8, 256]);
     assert_eq!(read.names, TensorNames { past_key: "past.%d.k".to_owned(), ..TensorNames::default() });
     assert_eq!(read.sampling, Sampling { temperature: 0.6, top_k: 50, ..Sampling::default() });
-    let text = read.template.unwrap().render(&[ChatMessage::new("user", "x")], None, 0);
+    let text =
+        read.template.unwrap().render(&[ChatMessage::new("user", "x")], None, &TemplateOptions::new(), 0);
     assert_eq!(text, Ok("<end>!".to_owned()));
 }
 
@@ -77,7 +78,7 @@ fn a_folder_of_hugging_face_is_read_as_it_is() {
     assert_eq!((read.end_tokens.as_slice(), read.sampling.temperature), (&[3, 4][..], 0.0));
     let written = |folder: &Folder| {
         let template = folder.read().template.unwrap();
-        template.render(&[ChatMessage::new("user", "x")], None, 0).unwrap()
+        template.render(&[ChatMessage::new("user", "x")], None, &TemplateOptions::new(), 0).unwrap()
     };
     assert_eq!(written(&folder), "d");
 

@@ -33,6 +33,17 @@ fn a_prompt_is_read_in_large_chunks_alone_and_in_small_ones_beside_answers() {
 }
 
 #[test]
+fn one_pause_that_was_too_long_makes_the_next_chunk_short() {
+    let mut schedule = Schedule::new(LIMITS);
+    schedule.offer(wish(1, &[7; 20], 10)).unwrap();
+    let first = schedule.next_chunk().unwrap();
+    schedule.was_read(&first, Duration::from_millis(20 * 15));
+    assert_eq!(schedule.begin(1, 900), None);
+    schedule.offer(wish(2, &[8; 100], 10)).unwrap();
+    assert_eq!(schedule.next_chunk().unwrap().tokens.len(), 10, "as many as fit into 150 ms");
+}
+
+#[test]
 fn rows_that_answer_stay_together_when_one_ends() {
     let mut schedule = Schedule::new(LIMITS);
     for id in 1..=3 {

@@ -28,8 +28,10 @@ pub(super) fn to_json(value: &Value, indent: Option<usize>, options: Kwargs) -> 
     let format = Python { between, colon, is_ascii, indent, depth: 0, has_value: false };
     let mut serializer = Serializer::with_formatter(&mut text, format);
     let written = if is_sorted {
-        // Its maps are sorted.
-        serde_json::to_value(value).and_then(|value| value.serialize(&mut serializer))
+        serde_json::to_value(value).and_then(|mut value| {
+            value.sort_all_objects();
+            value.serialize(&mut serializer)
+        })
     } else {
         value.serialize(&mut serializer)
     };

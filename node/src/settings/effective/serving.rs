@@ -2,8 +2,8 @@
 
 use super::{
     super::{
-        Batching, Cache, Execution, Generate, Instances, ModelLimits, QueueSettings, Sequence, Settings,
-        Versions, Warmup,
+        Batching, Cache, Execution, Generate, Instances, ModelLimits, QueueSettings, RolloutSteps, Sequence,
+        Settings, Versions, Warmup,
     },
     Row, Section, open, row, written,
 };
@@ -12,6 +12,9 @@ pub(super) fn sections(settings: &Settings) -> Vec<Section> {
     // What was declared is no setting; tasks have rows of their own.
     let Settings {
         versions,
+        copies,
+        place,
+        rollout,
         instances,
         batching,
         queue,
@@ -28,7 +31,11 @@ pub(super) fn sections(settings: &Settings) -> Vec<Section> {
     let there = |name, about, rows| Section { name, is_there: true, about, rows };
     let no_sequence = Sequence::default();
     vec![
-        there("", "Which versions serve.", vec![self::versions(versions)]),
+        there(
+            "",
+            "Which versions serve, and where.",
+            vec![self::versions(versions), self::copies(*copies), self::place(place), self::rollout(rollout)],
+        ),
         there("instances", "What runs at once.", self::instances(instances)),
         there(
             "batching",
@@ -53,6 +60,23 @@ pub(super) fn sections(settings: &Settings) -> Vec<Section> {
 fn versions(versions: &Versions) -> Row {
     let about = "\"latest\" (the highest alone), \"all\", { latest = 2 } or [1, 3].";
     row("versions", versions, about)
+}
+
+fn copies(copies: u16) -> Row {
+    let about = "How many machines of a cluster that shares its models have it. 0: all of them.";
+    row("copies", copies, about)
+}
+
+fn place(place: &str) -> Row {
+    let about =
+        "Labels that these machines must have (member.labels), for example \"line=4\"; several with commas.";
+    row("place", place, about)
+}
+
+fn rollout(rollout: &RolloutSteps) -> Row {
+    let about = "How a new version takes over: \"10%, 50%, 100%\" of the calls, 5 minutes each or \"10% 30m\"; \"shadow\" gets \
+                 copies of calls. It goes back by itself where it is worse than the version before. \"\": at once.";
+    row("rollout", rollout, about)
 }
 
 fn instances(Instances { count, threads, spinning }: &Instances) -> Vec<Row> {

@@ -73,7 +73,12 @@ fn what_is_shown_can_be_loaded_again() {
 #[test]
 fn what_has_no_value_is_told_in_words() {
     let text = effective(&Settings::default());
-    assert!(text.starts_with("versions = \"latest\"\n\n[instances]\n# count: the node's sessions"), "{text}");
+    assert!(
+        text.starts_with(
+            "versions = \"latest\"\ncopies = 0\nplace = \"\"\nrollout = \"\"\n\n[instances]\n# count: the node's sessions"
+        ),
+        "{text}"
+    );
     assert!(!text.contains("[predict]") && !text.contains("[sequence]"), "{text}");
     let settings = Settings {
         predict: Some(Predict { verdict: Some(Verdict::default()), ..Predict::default() }),

@@ -1,0 +1,173 @@
+//! What is set of one way in, with the reasons.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use crate::{
+    kafka,
+    mqtt::{self, sparkplug::fits_topic},
+    rabbitmq, redis,
+    server::Server,
+};
+
+/// One `[[brokers]]` of the settings file.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BrokerConfig {
+    /// Names it in lists, logs and metrics, and the answers that wait for it.
+    pub name: String,
+    /// What it is.
+    pub kind: Kind,
+    /// Where it is: a directory, for a folder.
+    pub url: String,
+    /// The model that its requests are for.
+    pub model: String,
+    /// The file with the password of the user in the URL.
+    pub password_file: Option<PathBuf>,
+    /// The file with the authorities that a connection with TLS trusts; `None` is that of the system.
+    pub ca_file: Option<PathBuf>,
+    /// What the topics of MQTT begin with, and the one of Kafka; `None` is `lineside/models/MODEL` and `lineside.MODEL`.
+    pub topic: Option<String>,
+    /// Whether the members that have the same topic divide its messages among themselves.
+    pub shared: bool,
+    /// The group of Sparkplug B in which the results of MQTT are shown.
+    pub sparkplug: Option<String>,
+    /// The host application of Sparkplug that is waited for.
+    pub sparkplug_host: Option<String>,
+    /// The queue of RabbitMQ; `None` is `lineside.MODEL`.
+    pub queue: Option<String>,
+    /// The stream of Redis; `None` is `lineside.MODEL`.
+    pub stream: Option<String>,
+    /// How many answers a stream of Redis keeps at most.
+    pub answers_max: u32,
+    /// What becomes of the files of a folder that are done.
+    pub finished: Finished,
+    /// How long a file must stand still to be complete.
+    pub settle: Duration,
+}
+
+/// What brings requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// A directory, into which people and cameras put files.
+    Folder,
+    /// A broker that speaks MQTT 5.
+    Mqtt,
+    /// One that speaks 3.1.1 and no newer version.
+    Mqtt3,
+    /// RabbitMQ, and others that speak AMQP 0.9.1.
+    RabbitMq,
+    /// Redis, Valkey, and others that have streams.
+    Redis,
+    /// Kafka, and others that speak its protocol.
+    Kafka,
+}
+
+impl Kind {
+    /// All there are.
+    pub const ALL: [Self; 6] =
+        [Self::Folder, Self::Mqtt, Self::Mqtt3, Self::RabbitMq, Self::Redis, Self::Kafka];
+
+    /// The word in the settings.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Folder => "folder",
+            Self::Mqtt => "mqtt",
+            Self::Mqtt3 => "mqtt-3.1.1",
+            Self::RabbitMq => "rabbitmq",
+            Self::Redis => "redis",
+            Self::Kafka => "kafka",
+        }
+    }
+}
+
+/// What becomes of a file that is done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finished {
+    /// It stays, and the result comes beside it.
+    Keep,
+    /// It goes into `done` or `failed` below the folder, and the result with it.
+    Move,
+}
+
+impl Default for BrokerConfig {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            kind: Kind::Folder,
+            url: String::new(),
+            model: String::new(),
+            password_file: None,
+            ca_file: None,
+            topic: None,
+            shared: true,
+            sparkplug: None,
+            sparkplug_host: None,
+            queue: None,
+            stream: None,
+            answers_max: 10_000,
+            finished: Finished::Keep,
+            settle: Duration::from_secs(2),
+        }
+    }
+}
+
+impl BrokerConfig {
+    /// Checks that its URL and the rest are for its kind.
+    ///
+    /// # Errors
+    /// What is wrong, for people.
+    pub fn check(&self) -> Result<(), String> {
+        if self.sparkplug.is_some() && !matches!(self.kind, Kind::Mqtt | Kind::Mqtt3) {
+            return Err("sparkplug is for MQTT".to_owned());
+        }
+        if self.sparkplug_host.is_some() && self.sparkplug.is_none() {
+            return Err("sparkplug_host needs a group in sparkplug".to_owned());
+        }
+        for (key, name) in [("sparkplug", &self.sparkplug), ("sparkplug_host", &self.sparkplug_host)] {
+            if name.as_deref().is_some_and(|name| name.is_empty() || !name.chars().all(fits_topic)) {
+                return Err(format!("{key} must be a name without '/', '+', '#' and control characters"));
+            }
+        }
+        match self.kind {
+            Kind::Folder if self.directory().is_absolute() => Ok(()),
+            Kind::Folder => Err("url must be an absolute path, such as /srv/pictures".to_owned()),
+            Kind::Mqtt | Kind::Mqtt3 => Server::of(&self.url, mqtt::SCHEMES).map(drop),
+            Kind::RabbitMq => Server::of(&self.url, rabbitmq::SCHEMES).map(drop),
+            Kind::Kafka => kafka::check(self),
+            Kind::Redis => {
+                Server::of(&self.url, redis::SCHEMES).and_then(|server| redis::database(&server)).map(drop)
+            }
+        }
+    }
+
+    /// The directory of a folder.
+    pub(crate) fn directory(&self) -> &Path {
+        Path::new(&self.url)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sparkplug_is_shown_by_mqtt_and_in_a_group() {
+        let config = |kind, sparkplug: Option<&str>| BrokerConfig {
+            kind,
+            url: "mqtt://broker.lan".to_owned(),
+            sparkplug: sparkplug.map(str::to_owned),
+            sparkplug_host: Some("scada".to_owned()),
+            ..BrokerConfig::default()
+        };
+        assert_eq!(config(Kind::Mqtt3, Some("leipzig")).check(), Ok(()));
+        assert!(config(Kind::Mqtt, None).check().unwrap_err().contains("needs a group"));
+        assert!(config(Kind::Kafka, Some("leipzig")).check().unwrap_err().contains("for MQTT"));
+        for name in ["", "saxony/leipzig", "leip+zig", "#", "leip\tzig"] {
+            let why = config(Kind::Mqtt, Some(name)).check().unwrap_err();
+            assert!(why.contains("sparkplug must be a name"), "{why}");
+        }
+    }
+}

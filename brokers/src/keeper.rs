@@ -1,0 +1,131 @@
+//! Keeps a connection to each broker, however often and long it is gone.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::{join, join_all};
+use lineside_jobs::{JobStore, Owner};
+use lineside_wire::NodeId;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    BrokerConfig, BrokerStatus, Kind, folder, kafka,
+    mqtt::{self, sparkplug::EdgeNodes},
+    rabbitmq, redis,
+    session::{self, Connection, Desk, Link, Lost},
+    standing::Standing,
+};
+
+/// The first pause before another try to connect; it doubles.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+
+/// The longest: so soon a broker is noticed that was gone for an hour.
+const PAUSE_MAX: Duration = Duration::from_secs(15);
+
+/// The ways in and out of one member.
+#[derive(Debug)]
+pub struct Brokers {
+    all: Vec<(BrokerConfig, Standing)>,
+    member: Member,
+    bytes_max: usize,
+}
+
+/// As what brokers know this member.
+#[derive(Clone, Debug)]
+pub struct Member {
+    /// No other has it: by this, brokers keep messages for it.
+    pub id: NodeId,
+    /// For people.
+    pub name: String,
+}
+
+impl Brokers {
+    /// Those of the settings. `bytes_max` is the longest message that becomes a job.
+    #[must_use]
+    pub fn new(configs: Vec<BrokerConfig>, member: Member, bytes_max: usize) -> Self {
+        let all = configs.into_iter().map(|config| (config, Standing::default())).collect();
+        Self { all, member, bytes_max }
+    }
+
+    /// How it stands with each.
+    #[must_use]
+    pub fn status(&self) -> Vec<BrokerStatus> {
+        self.all.iter().map(|(config, standing)| standing.status(config)).collect()
+    }
+
+    /// Carries messages and answers until it is dropped, which loses none. From `leaving` on, no further message is taken.
+    pub async fn run(&self, store: &Arc<dyn JobStore>, leaving: &CancellationToken) {
+        let owner = Owner::Certificate(self.member.id);
+        let edge_nodes = EdgeNodes::of(self.all.iter().map(|(config, _)| config));
+        let bytes_max = self.bytes_max;
+        let desk = |(config, standing)| {
+            let results = edge_nodes.results(config);
+            Desk { config, standing, store, owner, bytes_max, leaving, results }
+        };
+        let desks: Vec<_> = self.all.iter().map(|(config, standing)| desk((config, standing))).collect();
+        let kept = desks.iter().map(|desk| async move {
+            let config = desk.config;
+            match config.kind {
+                Kind::Folder => {
+                    let workers = folder::Workers::default();
+                    keep(desk, async || folder::connect(config, &self.member, &workers, bytes_max).await)
+                        .await;
+                }
+                Kind::Mqtt => keep(desk, async || mqtt::v5::connect(config, &self.member).await).await,
+                Kind::Mqtt3 => keep(desk, async || mqtt::v3::connect(config, &self.member).await).await,
+                Kind::RabbitMq => keep(desk, async || rabbitmq::connect(config).await).await,
+                Kind::Kafka => keep(desk, async || kafka::connect(config, &self.member).await).await,
+                Kind::Redis => keep(desk, async || redis::connect(config, &self.member).await).await,
+            }
+        });
+        join(join_all(kept), edge_nodes.run(&desks, &self.member)).await;
+        // There are none.
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Connects, and connects again.
+async fn keep<L: Link>(desk: &Desk<'_>, connect: impl AsyncFn() -> Result<Connection<L>, Lost>) {
+    let name = &desk.config.name;
+    let mut pauses = Pauses::default();
+    loop {
+        let lost = match connect().await {
+            Ok(connection) => {
+                desk.standing.connected();
+                tracing::info!(broker = name, url = desk.config.url, "messages come from this broker");
+                let since = Instant::now();
+                let lost = session::run(connection, desk).await;
+                pauses.after(since.elapsed());
+                lost
+            }
+            Err(lost) => lost,
+        };
+        tracing::warn!(broker = name, url = desk.config.url, why = %lost, "the broker does not answer: it is tried again");
+        desk.standing.lost(lost.0);
+        pauses.wait().await;
+    }
+}
+
+/// The pauses between tries to connect: each is twice as long as the one before.
+pub(crate) struct Pauses(Duration);
+
+impl Default for Pauses {
+    fn default() -> Self {
+        Self(PAUSE_MIN)
+    }
+}
+
+impl Pauses {
+    /// They begin anew after a connection that lasted for a while.
+    pub(crate) fn after(&mut self, connection: Duration) {
+        if connection > PAUSE_MAX {
+            *self = Self::default();
+        }
+    }
+
+    pub(crate) async fn wait(&mut self) {
+        // Not all members at once, when their broker is back.
+        sleep(self.0.mul_f64(rand::random_range(0.5..1.0))).await;
+        self.0 = (self.0 * 2).min(PAUSE_MAX);
+    }
+}

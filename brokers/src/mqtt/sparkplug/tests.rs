@@ -1,0 +1,58 @@
+//! Stories of a host whose requests find no room, told with a real store.
+
+use lineside_jobs::{JobStore, Limits, Owner, SqliteStore};
+use lineside_wire::NodeId;
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::standing::Standing;
+
+#[tokio::test]
+async fn requests_that_find_no_room_are_told_and_do_not_pile_up() {
+    let home = tempfile::tempdir().unwrap();
+    let limits = Limits { jobs_max: 1, free_percent: 0, ..Limits::default() };
+    let member = Member { id: NodeId::from_bytes([1; 16]), name: "press".to_owned() };
+    let store: Arc<dyn JobStore> =
+        Arc::new(SqliteStore::open(home.path(), member.id, limits, now()).unwrap());
+    let config = BrokerConfig {
+        url: "mqtt://broker.lan".to_owned(),
+        model: "add".to_owned(),
+        sparkplug: Some("leipzig".to_owned()),
+        ..BrokerConfig::default()
+    };
+    let (standing, leaving, owner) = (Standing::default(), CancellationToken::new(), Owner::Anybody);
+    let desk = Desk {
+        config: &config,
+        standing: &standing,
+        store: &store,
+        owner,
+        bytes_max: 1000,
+        leaving: &leaving,
+        results: None,
+    };
+    let mut keeper = Keeper {
+        node: EdgeNode::new("leipzig", &member, None, &["add".to_owned()]),
+        results: broadcast::Sender::new(1).subscribe(),
+        asked: FuturesUnordered::new(),
+        is_reached: Arc::default(),
+        desks: vec![&desk],
+        member: &member,
+    };
+    keeper.node.begin(now());
+
+    let ask = |keeper: &mut Keeper<'_>, part: usize| {
+        let said = keeper.request("add", format!("{{\"a\":[{part}],\"b\":[2]}}"));
+        String::from_utf8_lossy(&said.last().unwrap().payload).into_owned()
+    };
+    for part in 0..COMMANDS_MAX {
+        assert!(!ask(&mut keeper, part).contains("not taken"));
+    }
+    assert!(ask(&mut keeper, COMMANDS_MAX).contains("too many requests"));
+    assert_eq!(keeper.asked.len(), COMMANDS_MAX);
+
+    // One of them finds room, and makes some.
+    assert!(keeper.asked.next().await.unwrap().is_none());
+    assert!(!ask(&mut keeper, COMMANDS_MAX + 1).contains("not taken"));
+    leaving.cancel();
+    assert!(ask(&mut keeper, COMMANDS_MAX + 2).contains("about to end"));
+}

@@ -1,0 +1,182 @@
+//! What a message asks for. Pure.
+//!
+//! | a message is | it becomes |
+//! |---|---|
+//! | a picture (JPEG, PNG, BMP, TIFF) | `POST /v2/models/MODEL/predict` |
+//! | a JSON object with `inputs` | `POST /v2/models/MODEL/infer`, the Open Inference Protocol |
+//! | any other JSON object | `POST /v2/models/MODEL/generate`, each input by its name |
+
+use bytes::Bytes;
+use lineside_disk::text;
+use lineside_jobs::Request;
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::{Value, json};
+
+use crate::mqtt::UNCONFIRMED_BYTES_MAX;
+
+/// What a picture begins with.
+const PICTURES: [&[u8]; 5] = [b"\xff\xd8\xff", b"\x89PNG", b"BM", b"II*\0", b"MM\0*"];
+
+/// What a message holds.
+#[derive(Debug)]
+pub(crate) enum Content {
+    Whole(Bytes),
+    /// So many bytes, which nobody has kept, where there is a limit.
+    TooLong {
+        bytes: u64,
+        max: usize,
+    },
+}
+
+impl Content {
+    /// Keeps what is no longer than that.
+    pub(crate) fn up_to(max: usize, body: Bytes) -> Self {
+        if body.len() > max { Self::TooLong { bytes: body.len() as u64, max } } else { Self::Whole(body) }
+    }
+}
+
+/// A message that can become a job.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Asked {
+    pub(crate) request: Request,
+    /// `parameters.priority` of the Open Inference Protocol; 1 is the highest, 0 names none.
+    pub(crate) priority: u8,
+    /// The sender's own name for the request.
+    pub(crate) id: Option<String>,
+}
+
+/// Why a message can become no job. Its sender is told, where there is an address for that.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Unfit {
+    #[error(
+        "the message has {bytes} bytes, and {max} are the most here: send it {}, or a smaller one", way_of(.max)
+    )]
+    TooLong { bytes: u64, max: usize },
+    #[error("the message is empty: send a picture, or JSON such as {{\"inputs\": […]}}")]
+    Empty,
+    #[error("the message is no picture (JPEG, PNG, BMP, TIFF) and no JSON object: {0}")]
+    Unknown(String),
+}
+
+/// How a message can come that is longer than that.
+fn way_of(max: &usize) -> &'static str {
+    if *max == UNCONFIRMED_BYTES_MAX { "by HTTP or with QoS 1" } else { "by HTTP" }
+}
+
+impl Unfit {
+    /// The status and the document that the same request has over HTTP.
+    pub(crate) fn answer(&self) -> (u16, Bytes) {
+        let (status, code) = match self {
+            Self::TooLong { .. } => (413, "LIMIT_EXCEEDED"),
+            Self::Empty | Self::Unknown(_) => (400, "INVALID_REQUEST"),
+        };
+        let document = json!({"error": self.to_string(), "code": code, "executed": "no", "retryable": false});
+        (status, document.to_string().into())
+    }
+}
+
+/// What is looked at of a document. The rest is the gateway's to check, when it runs.
+#[derive(Deserialize)]
+struct Document {
+    #[serde(default)]
+    inputs: Option<IgnoredAny>,
+    #[serde(default)]
+    id: Option<Value>,
+    #[serde(default)]
+    parameters: Option<Value>,
+}
+
+/// The request that a message stands for.
+pub(crate) fn read(model: &str, content: Content, bytes_max: usize) -> Result<Asked, Unfit> {
+    let body = match content {
+        Content::TooLong { bytes, max } => return Err(Unfit::TooLong { bytes, max }),
+        Content::Whole(body) if body.len() > bytes_max => {
+            return Err(Unfit::TooLong { bytes: body.len() as u64, max: bytes_max });
+        }
+        Content::Whole(body) => body,
+    };
+    if body.is_empty() {
+        return Err(Unfit::Empty);
+    }
+    let post = |call: &str, headers, body| Request {
+        method: "POST".to_owned(),
+        target: format!("/v2/models/{model}/{call}"),
+        headers,
+        body,
+    };
+    if PICTURES.iter().any(|beginning| body.starts_with(beginning)) {
+        return Ok(Asked { request: post("predict", Vec::new(), body), priority: 0, id: None });
+    }
+    // As people save files: with a mark, or as UTF-16.
+    let body = match body.first() {
+        Some(b'{') => body,
+        _ => text::read(body.into()).map_err(|error| Unfit::Unknown(format!("it {error}")))?.into(),
+    };
+    // A list would be read as the members of an object in their order.
+    if !body.trim_ascii_start().starts_with(b"{") {
+        return Err(Unfit::Unknown("an object begins with {".to_owned()));
+    }
+    let document: Document =
+        serde_json::from_slice(&body).map_err(|error| Unfit::Unknown(error.to_string()))?;
+    let call = if document.inputs.is_some() { "infer" } else { "generate" };
+    let priority = document.parameters.as_ref().and_then(|parameters| parameters["priority"].as_u64());
+    let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
+    Ok(Asked {
+        request: post(call, headers, body),
+        priority: priority.and_then(|priority| priority.try_into().ok()).unwrap_or_default(),
+        id: document.id.filter(|id| !id.is_null()).map(|id| id.to_string()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn asked(message: &'static [u8]) -> Result<Asked, Unfit> {
+        read("surface", Content::Whole(Bytes::from_static(message)), 100)
+    }
+
+    #[test]
+    fn a_message_is_told_by_its_beginning() {
+        for (message, target) in [
+            (&b"\xff\xd8\xff\xe0 a jpeg"[..], "/v2/models/surface/predict"),
+            (b"BM a bitmap", "/v2/models/surface/predict"),
+            (b" {\"inputs\": []}", "/v2/models/surface/infer"),
+            (b"\xef\xbb\xbf{\"inputs\": []}", "/v2/models/surface/infer"),
+            (b"\xff\xfe{\0}\0", "/v2/models/surface/generate"),
+            (b"{\"a\": [1.0]}", "/v2/models/surface/generate"),
+        ] {
+            assert_eq!(asked(message).unwrap().request.target, target);
+        }
+    }
+
+    #[test]
+    fn what_a_document_says_of_itself_is_read() {
+        let asked = asked(br#"{"id":"part-7","parameters":{"priority":2},"inputs":[]}"#).unwrap();
+        assert_eq!((asked.id.as_deref(), asked.priority), (Some("\"part-7\""), 2));
+        let plain = read("add", Content::Whole(Bytes::from_static(b"{\"id\":null}")), 100).unwrap();
+        assert_eq!((plain.id, plain.priority), (None, 0));
+    }
+
+    #[test]
+    fn what_is_no_request_is_told_why() {
+        for (message, part) in [
+            (&b""[..], "empty"),
+            (b"hello", "no JSON object"),
+            (b"[1, 2]", "no JSON object"),
+            (b"{\"inputs\": [", "EOF"),
+            (b"PK\x03\x04\0\0", "zero bytes"),
+            (&[b' '; 101], "101 bytes"),
+        ] {
+            let why = asked(message).unwrap_err();
+            assert!(why.to_string().contains(part), "{why}");
+            assert!(String::from_utf8_lossy(&why.answer().1).contains("\"executed\":\"no\""));
+        }
+        assert_eq!(
+            read("add", Content::TooLong { bytes: 7, max: 5 }, 9),
+            Err(Unfit::TooLong { bytes: 7, max: 5 })
+        );
+        let unconfirmed = Unfit::TooLong { bytes: 1 << 20, max: UNCONFIRMED_BYTES_MAX }.to_string();
+        assert!(unconfirmed.contains("QoS 1"), "{unconfirmed}");
+    }
+}

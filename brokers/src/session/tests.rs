@@ -1,0 +1,276 @@
+//! Stories of a broker that loses connections, told with a real store.
+
+use std::{
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use lineside_jobs::{Ended, Limits, Page, SqliteStore};
+use lineside_wire::NodeId;
+use tokio::time::timeout;
+
+use super::*;
+
+const SUM: &[u8] = b"{\"a\":[1],\"b\":[2]}";
+
+/// A broker that remembers what it was told.
+#[derive(Default)]
+struct Broker {
+    acknowledged: Mutex<Vec<(u32, Verdict)>>,
+    answers: Mutex<Vec<(String, Answer)>>,
+    /// It takes nothing more, and the connection is lost.
+    is_gone: AtomicBool,
+}
+
+impl Link for Arc<Broker> {
+    type Receipt = u32;
+
+    async fn acknowledge(&self, number: u32, verdict: Verdict) -> Result<(), Lost> {
+        if self.is_gone.load(Ordering::Relaxed) {
+            return Err(Lost("gone".to_owned()));
+        }
+        self.acknowledged.lock().unwrap().push((number, verdict));
+        Ok(())
+    }
+
+    async fn answer(&self, to: &str, answer: &Answer) -> Result<Delivery, Lost> {
+        if self.is_gone.load(Ordering::Relaxed) {
+            return Err(Lost("gone".to_owned()));
+        }
+        if to == "jammed" {
+            return Ok(Delivery::Later("it is jammed".to_owned()));
+        }
+        self.answers.lock().unwrap().push((to.to_owned(), answer.clone()));
+        Ok(Delivery::Confirmed)
+    }
+}
+
+struct Plant {
+    _home: tempfile::TempDir,
+    store: Arc<dyn JobStore>,
+    config: BrokerConfig,
+    standing: Standing,
+    leaving: CancellationToken,
+    broker: Arc<Broker>,
+}
+
+impl Plant {
+    fn with_room_for(jobs_max: u64) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let limits = Limits { jobs_max, free_percent: 0, ..Limits::default() };
+        let store = SqliteStore::open(home.path(), NodeId::from_bytes([1; 16]), limits, now()).unwrap();
+        Self {
+            _home: home,
+            store: Arc::new(store),
+            config: BrokerConfig {
+                name: "mes".to_owned(),
+                model: "add".to_owned(),
+                ..BrokerConfig::default()
+            },
+            standing: Standing::default(),
+            leaving: CancellationToken::new(),
+            broker: Arc::default(),
+        }
+    }
+
+    fn desk(&self) -> Desk<'_> {
+        Desk {
+            config: &self.config,
+            standing: &self.standing,
+            store: &self.store,
+            owner: Owner::Anybody,
+            bytes_max: 1000,
+            leaving: &self.leaving,
+            results: None,
+        }
+    }
+
+    /// Delivers messages over a new connection, until a state is reached or the connection is lost.
+    async fn deliver(&self, messages: Vec<Message<u32>>, until: impl Fn(&Broker) -> bool) -> Option<Lost> {
+        let (found, waiting) = mpsc::channel(100);
+        for message in messages {
+            found.try_send(message).unwrap_or_else(|_| panic!("there is room"));
+        }
+        let mut reader = JoinSet::new();
+        reader.spawn(std::future::pending());
+        let connection = Connection { link: Arc::clone(&self.broker), messages: waiting, reader };
+        let desk = self.desk();
+        let reached = async {
+            while !until(&self.broker) {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let told = async {
+            tokio::select! {
+                lost = run(connection, &desk) => Some(lost),
+                () = reached => None,
+            }
+        };
+        timeout(Duration::from_secs(30), told).await.expect("in time")
+    }
+
+    /// Does the work of a node.
+    async fn work(&self) {
+        while let Some(claim) = self.store.claim("add".to_owned(), now(), now() + 1000).await.unwrap() {
+            let answer =
+                lineside_jobs::Answer { status: 200, headers: Vec::new(), body: b"3".as_slice().into() };
+            self.store.end(claim.ticket, Ended::Succeeded(answer), now()).await.unwrap();
+        }
+    }
+
+    /// Ends the next job as a failure.
+    async fn fail(&self) {
+        let claim = self.store.claim("add".to_owned(), now(), now() + 1000).await.unwrap().expect("a job");
+        let failed = Ended::Failed { reason: "the model is broken".to_owned(), answer: None };
+        self.store.end(claim.ticket, failed, now()).await.unwrap();
+    }
+
+    /// Tells what is to be told next, to its end.
+    async fn tell_next(&self) {
+        let due =
+            self.store.notices(Some("mes".to_owned()), now(), now(), Vec::new(), Vec::new()).await.unwrap();
+        tell(&self.broker, &due.0[0], &self.desk()).await.unwrap();
+    }
+
+    async fn jobs(&self) -> usize {
+        self.store.list(Page { count: 100, ..Page::default() }).await.unwrap().len()
+    }
+}
+
+fn message(number: u32, id: &str, body: &'static [u8]) -> Message<u32> {
+    Message {
+        content: Content::Whole(body.into()),
+        receipt: number,
+        id: Some(id.as_bytes().to_vec()),
+        reply_to: Some("answers".to_owned()),
+        expires_in: None,
+    }
+}
+
+#[tokio::test]
+async fn a_message_whose_acknowledgement_was_lost_is_the_same_job() {
+    let plant = Plant::with_room_for(10);
+    plant.broker.is_gone.store(true, Ordering::Relaxed);
+    plant.deliver(vec![message(1, "part-7", SUM)], |_| false).await.expect("the connection breaks");
+    assert_eq!((plant.jobs().await, plant.broker.acknowledged.lock().unwrap().len()), (1, 0));
+
+    plant.broker.is_gone.store(false, Ordering::Relaxed);
+    let again = vec![message(2, "part-7", SUM), message(3, "part-8", SUM)];
+    plant.deliver(again, |broker| broker.acknowledged.lock().unwrap().len() == 2).await;
+    assert_eq!(*plant.broker.acknowledged.lock().unwrap(), [(2, Verdict::Taken), (3, Verdict::Taken)]);
+    assert_eq!(plant.jobs().await, 2);
+}
+
+#[tokio::test]
+async fn an_answer_waits_for_a_broker_that_is_gone() {
+    let plant = Plant::with_room_for(10);
+    plant.deliver(vec![message(1, "a", SUM)], |broker| !broker.acknowledged.lock().unwrap().is_empty()).await;
+    plant.work().await;
+    plant.broker.is_gone.store(true, Ordering::Relaxed);
+    plant.deliver(Vec::new(), |_| false).await.expect("the answer breaks the connection");
+
+    plant.broker.is_gone.store(false, Ordering::Relaxed);
+    let has_answer = |broker: &Broker| !broker.answers.lock().unwrap().is_empty();
+    plant.deliver(Vec::new(), has_answer).await;
+    let (to, answer) = plant.broker.answers.lock().unwrap().remove(0);
+    assert_eq!((&*to, answer.status, &*answer.body), ("answers", 200, &b"3"[..]));
+
+    // Whoever asks again, under the same name, has lost it.
+    plant.deliver(vec![message(2, "a", SUM)], has_answer).await;
+    assert_eq!(plant.broker.answers.lock().unwrap().len(), 1);
+    assert_eq!(plant.jobs().await, 1);
+}
+
+#[tokio::test]
+async fn an_answer_that_cannot_go_holds_up_no_other() {
+    let plant = Plant::with_room_for(10);
+    let jammed = Message { reply_to: Some("jammed".to_owned()), ..message(1, "a", SUM) };
+    let messages = vec![jammed, message(2, "b", SUM)];
+    plant.deliver(messages, |broker| broker.acknowledged.lock().unwrap().len() == 2).await;
+    plant.work().await;
+    let lost = plant.deliver(Vec::new(), |broker| !broker.answers.lock().unwrap().is_empty()).await;
+    assert!(lost.is_none(), "{lost:?}");
+    assert_eq!(plant.broker.answers.lock().unwrap()[0].0, "answers");
+}
+
+#[tokio::test]
+async fn whoever_asks_again_for_what_failed_has_it_run_again() {
+    let plant = Plant::with_room_for(10);
+    let has_answer = |broker: &Broker| !broker.answers.lock().unwrap().is_empty();
+    plant.deliver(vec![message(1, "a", SUM)], |broker| !broker.acknowledged.lock().unwrap().is_empty()).await;
+    plant.fail().await;
+    plant.tell_next().await;
+    assert_eq!(plant.broker.answers.lock().unwrap().remove(0).1.status, 500);
+
+    let again = vec![message(2, "a", SUM)];
+    plant.deliver(again, |broker| broker.acknowledged.lock().unwrap().len() == 2).await;
+    assert!(!has_answer(&plant.broker), "the old failure is told once");
+    plant.work().await;
+    plant.tell_next().await;
+    assert_eq!(plant.broker.answers.lock().unwrap()[0].1.status, 200);
+    assert_eq!(plant.jobs().await, 1);
+}
+
+#[tokio::test]
+async fn a_job_that_runs_again_is_not_answered_with_its_old_error() {
+    let plant = Plant::with_room_for(10);
+    plant.deliver(vec![message(1, "a", SUM)], |broker| !broker.acknowledged.lock().unwrap().is_empty()).await;
+    plant.fail().await;
+    let failed = plant.store.list(Page { count: 1, ..Page::default() }).await.unwrap().remove(0);
+    plant.store.retry(failed.id, now()).await.unwrap();
+    plant.tell_next().await;
+    assert!(plant.broker.answers.lock().unwrap().is_empty());
+    // Only its next end is to be told.
+    plant.work().await;
+    plant.tell_next().await;
+    assert_eq!(plant.broker.answers.lock().unwrap()[0].1.status, 200);
+    let due =
+        plant.store.notices(Some("mes".to_owned()), now(), now(), Vec::new(), Vec::new()).await.unwrap();
+    assert!(due.0.is_empty());
+}
+
+#[test]
+fn an_answer_that_is_too_long_says_where_it_is() {
+    let job = JobId { member: NodeId::from_bytes([1; 16]), number: 7 };
+    let answer = Answer { job: Some(job), status: 200, body: vec![b' '; 1000].into() };
+    assert_eq!(answer.clone().up_to(1000), answer);
+    let short = answer.up_to(999);
+    let text = String::from_utf8(short.body.to_vec()).unwrap();
+    assert!(!short.is_good() && text.contains(&format!("GET /v1/predictions/{job}/output")), "{text}");
+}
+
+#[tokio::test]
+async fn what_is_no_request_is_told_and_does_not_hold_up_the_next() {
+    let plant = Plant::with_room_for(10);
+    let messages = vec![message(1, "a", b"hello"), message(2, "b", SUM)];
+    plant.deliver(messages, |broker| broker.acknowledged.lock().unwrap().len() == 2).await;
+    assert_eq!(*plant.broker.acknowledged.lock().unwrap(), [(1, Verdict::Refused), (2, Verdict::Taken)]);
+    assert_eq!(plant.broker.answers.lock().unwrap()[0].1.status, 400);
+}
+
+#[tokio::test]
+async fn however_much_cannot_be_told_the_next_message_is_taken() {
+    let plant = Plant::with_room_for(10);
+    let jammed = |number| Message { reply_to: Some("jammed".to_owned()), ..message(number, "a", b"hello") };
+    let messages = (0..STORED_MAX as u32).map(jammed).chain([message(99, "b", SUM)]).collect();
+    plant.deliver(messages, |broker| broker.acknowledged.lock().unwrap().len() == STORED_MAX + 1).await;
+    assert_eq!(plant.broker.acknowledged.lock().unwrap().pop(), Some((99, Verdict::Taken)));
+}
+
+#[tokio::test]
+async fn without_room_for_jobs_messages_stay_where_they_are() {
+    let plant = Plant::with_room_for(1);
+    let messages = vec![message(1, "a", SUM), message(2, "b", SUM)];
+    plant.deliver(messages, |_| plant.standing.status(&plant.config).problem.is_some()).await;
+    assert_eq!(*plant.broker.acknowledged.lock().unwrap(), [(1, Verdict::Taken)]);
+    let problem = plant.standing.status(&plant.config).problem.unwrap();
+    assert!(problem.contains("no room"), "{problem}");
+
+    plant.leaving.cancel();
+    plant.work().await;
+    plant.deliver(vec![message(3, "c", SUM)], |broker| !broker.answers.lock().unwrap().is_empty()).await;
+    assert_eq!(plant.jobs().await, 1, "a member that leaves takes nothing more");
+}

@@ -1,0 +1,71 @@
+//! Signatures of models: the authority's word that a model with these contents may run in its cluster.
+
+use std::time::SystemTime;
+
+use lineside_wire::{ContentHash, ModelName};
+use rcgen::SigningKey as _;
+
+use super::{Authority, AuthorityError};
+use crate::{
+    audit::{Event, Line},
+    encoding::to_hex,
+    trust::signed_model,
+};
+
+impl Authority {
+    /// Signs a model by its name and the hash of its files, for whichever version they become; gives the text of the
+    /// signature's file.
+    ///
+    /// # Errors
+    /// The key that signs for the cluster is not here, or the disk fails.
+    pub fn sign_model(
+        &self,
+        name: &ModelName,
+        contents: ContentHash,
+        now: SystemTime,
+    ) -> Result<String, AuthorityError> {
+        self.transact(now, |draft| {
+            let signer = draft.held.issuing();
+            let Some(issuer) = &signer.issuer else {
+                return Err(AuthorityError::LeftBehind { issuing: signer.generation });
+            };
+            let signature = issuer.key().sign(&signed_model(draft.registry.cluster, name, contents))?;
+            let line = Line {
+                model: Some(name.to_string()),
+                contents: Some(contents.to_string()),
+                generation: Some(signer.generation),
+                ..Line::new(Event::ModelSigned)
+            };
+            draft.lines.push(line);
+            Ok(to_hex(&signature) + "\n")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Trust;
+
+    #[test]
+    fn a_signature_is_for_one_name_with_its_files_and_of_one_cluster() {
+        let home = tempfile::tempdir().unwrap();
+        let now = SystemTime::now();
+        let authority = |name: &str| Authority::create(&home.path().join(name), name, now).unwrap();
+        let (own, other) = (authority("own"), authority("other"));
+        let trust = Trust::own(&own.trust().unwrap()).unwrap();
+        let name: ModelName = "weld".parse().unwrap();
+        let contents = ContentHash::from_bytes([7; 32]);
+        let signature = own.sign_model(&name, contents, now).unwrap();
+        let is_signed = |name: &ModelName, contents, signature: &str| {
+            trust.has_signed_model(name, contents, signature.as_bytes())
+        };
+        assert!(is_signed(&name, contents, &signature));
+        assert!(!is_signed(&"seal".parse().unwrap(), contents, &signature));
+        assert!(!is_signed(&name, ContentHash::from_bytes([8; 32]), &signature));
+        assert!(!is_signed(&name, contents, &other.sign_model(&name, contents, now).unwrap()));
+        assert!(!is_signed(&name, contents, "no signature"));
+        let log = std::fs::read_to_string(home.path().join("own/audit.jsonl")).unwrap();
+        assert!(log.contains("model_signed") && log.contains("weld"), "{log}");
+    }
+}

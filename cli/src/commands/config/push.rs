@@ -1,0 +1,362 @@
+//! `lineside config push`: one file of settings for many members.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
+
+use clap::Args;
+use lineside_client::{AskError, Client, Standing};
+use lineside_wire::{MemberRow, NodeId, SettingsParams, SettingsResult, SettingsStep, method};
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::rolling::{Rolling, is_well};
+use crate::{
+    commands::{
+        connect::{ConnectArgs, label, not_answered, runtime},
+        drain::Operator,
+        passphrase::PassphraseArgs,
+    },
+    config::{REPLACES_ALL, load_file},
+    exit::{Exit, Failure, Outcome},
+    output::{self, Format, FormatArgs, Progress},
+};
+
+/// Longest wait for a member that restarts to be as well as before: shorter than it waits to hear so.
+const WELL_WITHIN: Duration = Duration::from_secs(240);
+
+/// How long a member that is well is told so, until it hears it.
+const KEEP_WITHIN: Duration = Duration::from_secs(30);
+
+/// Between two looks at it.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// `lineside config push`.
+#[derive(Debug, Args)]
+pub(crate) struct PushArgs {
+    /// The settings: as in a member's own file, which they go before. What is not in it stays as it is
+    file: PathBuf,
+    /// Only members with this label, such as line=4 [default: all]
+    #[arg(long, value_name = "LABEL")]
+    to: Option<String>,
+    /// Take the file in the place of all that was pushed before: what is not in it is as in the member's own file again
+    #[arg(long)]
+    replace: bool,
+    /// Say what would change, and change nothing
+    #[arg(long)]
+    check: bool,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+/// What became of a member's settings.
+#[derive(Debug, Serialize)]
+pub(in crate::commands) struct Pushed {
+    name: String,
+    live: Vec<String>,
+    restarted: Vec<String>,
+}
+
+impl PushArgs {
+    /// Checks the settings everywhere, then puts them in force, one restart after the other.
+    pub(super) fn run(self) -> Outcome {
+        let Self { file, to, replace, check, passphrase, connect, format } = self;
+        let unreadable = |error: String| {
+            let what = format!("cannot read {}", file.display());
+            Failure::new(Exit::Config, what, error, "name a text file that is there and can be read")
+        };
+        let bytes = std::fs::read(&file).map_err(|error| unreadable(error.to_string()))?;
+        load_file(&file, &bytes)?;
+        let text = lineside_disk::text::read(bytes).map_err(|error| unreadable(error.to_string()))?;
+        let text = if replace { [REPLACES_ALL, &text].concat() } else { text };
+        let ready = connect.ready()?;
+        runtime()?.block_on(async {
+            let (operator, rows) = Operator::of_all(ready, passphrase).await?;
+            let mut progress = Progress::start(format.output == Format::Json);
+            let pushed = push(operator.client(), &rows, to.as_deref(), &text, check, &mut progress).await;
+            operator.close().await;
+            drop(progress);
+            let pushed = pushed?;
+            format.output.write(told(&pushed, check), &pushed)?;
+            Ok(Exit::Ok)
+        })
+    }
+}
+
+/// Gives members that are alive these settings: all, or those with a label.
+pub(in crate::commands) async fn push(
+    client: &Client,
+    rows: &[MemberRow],
+    to: Option<&str>,
+    text: &str,
+    only_checks: bool,
+    progress: &mut Progress,
+) -> Result<Vec<Pushed>, Failure> {
+    let members: Vec<_> = rows.iter().filter(|row| is_meant(row, to)).collect();
+    if members.is_empty() {
+        let why = to.map_or("no member is alive".to_owned(), |to| {
+            format!("no member that is alive has the label {to}")
+        });
+        return Err(Failure::new(
+            Exit::Failure,
+            "nothing was changed",
+            why,
+            "`lineside members` lists the members",
+        ));
+    }
+    for row in rows.iter().filter(|row| is_away(row, to)) {
+        let name = label(rows, row);
+        output::note(format_args!(
+            "{name} is away ({}), and gets no settings: push again when it is back",
+            row.state
+        ));
+    }
+    let checked = ask_all(client, rows, &members, SettingsStep::Check, text).await?;
+    if !only_checks {
+        let applied = ask_all(client, rows, &members, SettingsStep::Apply, text).await;
+        if let Err(failure) = applied {
+            take_back(client, &members).await;
+            return Err(failure);
+        }
+    }
+    let pushed = members.iter().map(|row| {
+        let SettingsResult { live, later, .. } = checked.get(&row.node).cloned().unwrap_or_default();
+        Pushed { name: label(rows, row), live, restarted: later }
+    });
+    let pushed: Vec<_> = pushed.collect();
+    if !only_checks {
+        let needs_restart =
+            |row: &&MemberRow| checked.get(&row.node).is_some_and(|result| !result.later.is_empty());
+        let rolling = Rolling::new(members.iter().map(|row| (row.node, needs_restart(row))));
+        roll(client, rows, rolling, progress).await?;
+    }
+    Ok(pushed)
+}
+
+/// Carries out what [`Rolling`] decides.
+async fn roll(
+    client: &Client,
+    rows: &[MemberRow],
+    mut rolling: Rolling,
+    progress: &mut Progress,
+) -> Result<(), Failure> {
+    let mut unreached = BTreeSet::new();
+    while let Some((node, step)) = rolling.next() {
+        let Some(row) = rows.iter().find(|row| row.node == node) else { continue };
+        let name = label(rows, row);
+        if step == SettingsStep::Restart {
+            rolling.came_back(restart(client, row, &name, progress).await);
+        } else if let Err(error) = ask(client, node, step, "").await {
+            unreached.insert(node);
+            if step == SettingsStep::Keep {
+                output::note(format_args!(
+                    "warning: {name} did not hear that it keeps the new settings, and takes them back after its next start: \
+                     push them again ({})",
+                    reason(&error)
+                ));
+            }
+        }
+    }
+    let Some((node, why)) = rolling.failed() else { return Ok(()) };
+    let name = rows.iter().find(|row| row.node == *node).map_or_else(|| node.short(), |row| label(rows, row));
+    if unreached.contains(node) {
+        return Err(Failure::new(
+            Exit::Degraded,
+            format!("{name} did not come up with the new settings, and does not answer"),
+            why,
+            "look into its log, and start it: it tries the new settings for 5 minutes, and then takes the old ones back; \
+             members that were well keep the new ones, the others have the old ones",
+        ));
+    }
+    Err(Failure::new(
+        Exit::Degraded,
+        format!("{name} did not come up well with the new settings, and has the old ones again"),
+        why,
+        "members that were well keep the new ones, the others have the old ones; mend the file, and push it again",
+    ))
+}
+
+/// Has a member start again with the new settings, and keep them if it is well then.
+async fn restart(
+    client: &Client,
+    row: &MemberRow,
+    name: &str,
+    progress: &mut Progress,
+) -> Result<(), String> {
+    // As it is now: one that was taken for down since the list was made has another epoch without a restart.
+    let list = client.members().await.map_err(|error| error.to_string())?;
+    let now = list.members.iter().find(|now| now.node == row.node && now.member.is_some());
+    let before = now.unwrap_or(row);
+    ask(client, row.node, SettingsStep::Restart, "").await.map_err(|error| reason(&error))?;
+    progress.stage(format_args!("{name} restarts with the new settings"));
+    until_well(client, before).await?;
+    let until = Instant::now() + KEEP_WITHIN;
+    loop {
+        match ask(client, row.node, SettingsStep::Keep, "").await {
+            Ok(_) => return Ok(()),
+            // It did not start with them, and is well with the old ones.
+            Err(error @ AskError::Refused { .. }) => return Err(reason(&error)),
+            Err(error) if until <= Instant::now() => return Err(reason(&error)),
+            // Its address may be another one now, which this client hears a moment later.
+            Err(_) => sleep(LOOK_EVERY).await,
+        }
+    }
+}
+
+/// What a member says itself, or why it says nothing.
+fn reason(error: &AskError) -> String {
+    match error {
+        AskError::Refused { fault, .. } => fault.message.clone(),
+        _ => error.to_string(),
+    }
+}
+
+async fn until_well(client: &Client, before: &MemberRow) -> Result<(), String> {
+    let mut until = Instant::now() + WELL_WITHIN;
+    loop {
+        let missing = match client.members().await {
+            Ok(list) => {
+                let now = list.members.iter().find(|row| row.node == before.node);
+                match is_well(before, now) {
+                    Ok(()) => return Ok(()),
+                    Err(missing) => {
+                        if now.is_some_and(finishes) {
+                            until = Instant::now() + WELL_WITHIN;
+                        }
+                        missing
+                    }
+                }
+            }
+            Err(error) => error.to_string(),
+        };
+        if until <= Instant::now() {
+            return Err(missing);
+        }
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Whether a member still finishes its calls before it ends, which may take as long as `member.drain_within` says.
+fn finishes(row: &MemberRow) -> bool {
+    row.state.parse().is_ok_and(Standing::is_present)
+        && row.member.as_ref().is_some_and(|member| member.draining)
+}
+
+/// Has every member do the same; gives what each says.
+async fn ask_all(
+    client: &Client,
+    rows: &[MemberRow],
+    members: &[&MemberRow],
+    step: SettingsStep,
+    text: &str,
+) -> Result<BTreeMap<NodeId, SettingsResult>, Failure> {
+    let mut results = BTreeMap::new();
+    let mut mistakes = Vec::new();
+    for row in members {
+        let result = ask(client, row.node, step, text).await.map_err(|error| not_answered(&error))?;
+        mistakes.extend(result.mistakes.iter().map(|mistake| format!("{}: {mistake}", label(rows, row))));
+        results.insert(row.node, result);
+    }
+    if mistakes.is_empty() {
+        return Ok(results);
+    }
+    let what = "nothing was changed: the settings cannot be used everywhere";
+    Err(Failure::new(Exit::Config, what, mistakes.join("\n"), "mend them, or choose members with --to LABEL"))
+}
+
+async fn take_back(client: &Client, members: &[&MemberRow]) {
+    for row in members {
+        // One that cannot be told has nothing new in force but what needs no restart.
+        drop(ask(client, row.node, SettingsStep::TakeBack, "").await);
+    }
+}
+
+async fn ask(
+    client: &Client,
+    node: NodeId,
+    step: SettingsStep,
+    text: &str,
+) -> Result<SettingsResult, AskError> {
+    let params = SettingsParams { step, text: text.to_owned() };
+    client.ask_member(node, method::MEMBER_SETTINGS, &params).await
+}
+
+/// Whether a member is alive and has this label.
+fn is_meant(row: &MemberRow, label: Option<&str>) -> bool {
+    row.state.parse().is_ok_and(|state: Standing| state == Standing::Alive) && has_label(row, label)
+}
+
+/// Whether a member would be meant, and is not there. One that lost its id never comes back.
+fn is_away(row: &MemberRow, label: Option<&str>) -> bool {
+    let comes_back = |state: Standing| !matches!(state, Standing::Alive | Standing::Revoked);
+    row.state.parse().is_ok_and(comes_back) && has_label(row, label)
+}
+
+/// Whether a member has this label: `line=4`, or `line` whatever its value.
+fn has_label(row: &MemberRow, label: Option<&str>) -> bool {
+    let Some(label) = label else { return true };
+    let (name, value) = label.split_once('=').map_or((label, None), |(name, value)| (name, Some(value)));
+    let Some(member) = &row.member else { return false };
+    // Members of earlier releases tell them with the models that they share.
+    let shared = || member.shared.as_ref()?.labels.get(name.trim());
+    let own = member.labels.get(name.trim()).or_else(shared);
+    own.is_some_and(|own| value.is_none_or(|value| own == value.trim()))
+}
+
+fn told(pushed: &[Pushed], only_checks: bool) -> String {
+    let line = |Pushed { name, live, restarted }: &Pushed| {
+        let all = [live.as_slice(), restarted].concat();
+        let restart = match (restarted.is_empty(), only_checks) {
+            (true, _) => "",
+            (false, true) => " (needs a restart)",
+            (false, false) => " (restarted)",
+        };
+        if all.is_empty() {
+            format!("{name}: nothing changes\n")
+        } else {
+            format!("{name}: {}{restart}\n", all.join(", "))
+        }
+    };
+    pushed.iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::connect::tests as rows;
+
+    #[test]
+    fn a_label_chooses_members_by_its_name_or_its_value() {
+        let mut row = rows::row("press", Vec::new());
+        assert!(is_meant(&row, None) && !is_meant(&row, Some("line")));
+        row.member.as_mut().unwrap().labels = [("line".to_owned(), "4".to_owned())].into();
+        assert!(
+            is_meant(&row, Some("line")) && is_meant(&row, Some("line=4")) && !is_meant(&row, Some("line=5"))
+        );
+        assert!(!is_away(&row, None));
+        row.state = "down".to_owned();
+        assert!(!is_meant(&row, None) && is_away(&row, Some("line=4")) && !is_away(&row, Some("line=5")));
+        row.state = "revoked".to_owned();
+        assert!(!is_away(&row, None));
+    }
+
+    #[test]
+    fn it_is_told_what_changed_where() {
+        let pushed = |restarted: &[&str]| Pushed {
+            name: "press".to_owned(),
+            live: vec!["log.level".to_owned()],
+            restarted: restarted.iter().map(|key| (*key).to_owned()).collect(),
+        };
+        assert_eq!(
+            told(&[pushed(&["gateway.shards"])], false),
+            "press: log.level, gateway.shards (restarted)\n"
+        );
+        assert_eq!(told(&[pushed(&[])], true), "press: log.level\n");
+    }
+}

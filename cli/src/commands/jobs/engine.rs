@@ -1,0 +1,402 @@
+//! `lineside jobs engine`: the members that run servers which keep copies of all jobs.
+
+mod replace;
+mod status;
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use lineside_client::{Client, Standing};
+use lineside_wire::{MemberRow, method};
+use serde::Deserialize as _;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+pub(super) use status::Engine;
+
+use self::status::show;
+use super::ask;
+use crate::{
+    commands::{
+        config::push::push,
+        connect::{ConnectArgs, members, runtime},
+        drain::Operator,
+        passphrase::PassphraseArgs,
+    },
+    config::{EngineSecret, JobsConfig},
+    exit::{Exit, Failure, Outcome},
+    output::{self, Format, FormatArgs, Progress},
+};
+
+/// Longest wait until jobs are copied: each server may have to be fetched first, over a slow line.
+const COPIED_WITHIN: Duration = Duration::from_secs(240);
+
+/// For so long, the servers take one for current that has just gone.
+const CURRENT_FOR: Duration = Duration::from_secs(12);
+
+/// How long servers may take to agree again after one of them was lost: they choose a leader, which then asks each how far it
+/// is. Until then they say that copies are missing.
+const AGREED_WITHIN: Duration = Duration::from_secs(30);
+
+/// Between two looks at it.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// Below the help text.
+const EXAMPLES: &str = "\
+Examples:
+  lineside jobs engine add press weld paint   jobs survive the loss of any of the three
+  lineside jobs engine add press weld hall    paint is lost: hall takes its place, and is filled by the others
+  lineside jobs engine remove                 ends it; where two of three were lost, `add` begins anew behind it
+  lineside jobs engine                        who keeps copies, and how each of them is
+Any member will do, also one on a PC without models. The exit code is 3 while something is wrong.";
+
+/// `lineside jobs engine`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, after_help = EXAMPLES)]
+pub(super) struct EngineArgs {
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Have these members keep copies of all jobs: three, so that one can be lost
+    Add(AddArgs),
+    /// Have no member keep copies any more
+    Remove(ChangeArgs),
+}
+
+#[derive(Debug, Args)]
+struct AddArgs {
+    /// All members that are to keep copies, by name: one, three or five
+    #[arg(required = true, value_name = "MEMBER")]
+    members: Vec<String>,
+    #[command(flatten)]
+    change: ChangeArgs,
+}
+
+#[derive(Debug, Args)]
+struct ChangeArgs {
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+impl EngineArgs {
+    /// Shows who keeps copies, or changes it.
+    pub(super) fn run(self) -> Outcome {
+        match self.action {
+            None => self.connect.run(async move |client| {
+                let rows = members(client).await?.members;
+                show(&engines(client).await?, &rows, self.format.output)
+            }),
+            Some(Action::Add(AddArgs { members, change })) => {
+                check_count(&members)?;
+                change.run(&members)
+            }
+            Some(Action::Remove(change)) => change.run(&[]),
+        }
+    }
+}
+
+impl ChangeArgs {
+    /// Gives all members the settings by which these keep copies, and waits until they do.
+    fn run(self, wanted: &[String]) -> Outcome {
+        let Self { passphrase, connect, format: FormatArgs { output } } = self;
+        let ready = connect.ready()?;
+        let known = ready.config.jobs.clone();
+        runtime()?.block_on(async {
+            let (operator, _) = Operator::of_all(ready, passphrase).await?;
+            let outcome = change(operator.client(), wanted, known, output).await;
+            operator.close().await;
+            outcome
+        })
+    }
+}
+
+/// `known` is what this machine's settings say.
+async fn change(client: &Client, wanted: &[String], known: JobsConfig, output: Format) -> Outcome {
+    let mut progress = Progress::start(output == Format::Json);
+    let Change { rows, before, members } = possible_change(client, wanted, &known, &mut progress).await?;
+    let rows = &*rows;
+    if members.is_empty() {
+        push(client, rows, None, &settings(&[], Some("none")), false, &mut progress).await?;
+        drop(progress);
+        output::note("jobs are on the disk of one machine alone from now on");
+        return show(&[], rows, output);
+    }
+    let is_managed = !before.servers.is_empty();
+    tell(client, rows, &members, (known.engine_secret, &before), &mut progress).await?;
+    progress.stage(format_args!("all members know that {} keep copies of jobs", members.join(", ")));
+    let alive: Vec<_> = members.iter().filter(|name| is_there(rows, name)).collect();
+    let settled_for = if is_managed { CURRENT_FOR } else { Duration::ZERO };
+    let engines = until_copied(client, &members, &alive, settled_for, &mut progress).await?;
+    progress.stage("jobs are copied, also those that were waiting");
+    drop(progress);
+    show(&engines, rows, output)?;
+    // Those that are away may be replaced next: it is no failure of this step.
+    Ok(Exit::Ok)
+}
+
+/// A change of the servers that loses no copies.
+struct Change {
+    /// All members, as one sees them that has been there for a while: one that has just joined does not know all.
+    rows: Vec<MemberRow>,
+    /// Who keeps copies.
+    before: Engine,
+    /// Who is to keep them, in the order of the servers' numbers.
+    members: Vec<String>,
+}
+
+/// Finds out whether the copies can go to these members, as soon as the servers agree on who has them.
+async fn possible_change(
+    client: &Client,
+    wanted: &[String],
+    known: &JobsConfig,
+    progress: &mut Progress,
+) -> Result<Change, Failure> {
+    let until = Instant::now() + AGREED_WITHIN;
+    loop {
+        let rows = members(client).await?.members;
+        let engines = engines(client).await?;
+        let managed = || engines.iter().filter(|engine| engine.managed);
+        let before = managed().find(|engine| engine.connected).or(managed().next()).cloned();
+        // Where no gateway is left to say it.
+        let before = before.unwrap_or_else(|| Engine { servers: known.engine.clone(), ..Engine::default() });
+        let members = in_their_places(&before.servers, wanted);
+        check_members(&rows, &members, &before.servers)?;
+        let may_agree = members.len() == before.servers.len() && replace::may_agree(&before, &rows);
+        match replace::check(&before, &members, &rows) {
+            Ok(()) => return Ok(Change { rows, before, members }),
+            Err(_) if may_agree && Instant::now() < until => {
+                progress.step("the servers do not agree yet on who has the copies");
+                sleep(LOOK_EVERY).await;
+            }
+            Err(refused) => return Err(refused),
+        }
+    }
+}
+
+/// Gives all members the list, and the secret that this machine knows, if it is the one in force: this machine may have been
+/// off when that changed. Without it, those members keep theirs that have one: another one would start all servers again,
+/// and lock out whoever is off.
+async fn tell(
+    client: &Client,
+    rows: &[MemberRow],
+    members: &[String],
+    (secret, before): (Option<EngineSecret>, &Engine),
+    progress: &mut Progress,
+) -> Result<(), Failure> {
+    let is_managed = !before.servers.is_empty();
+    let is_in_force = |secret: &EngineSecret| {
+        before.fingerprint.as_ref().is_none_or(|fingerprint| *fingerprint == secret.fingerprint())
+    };
+    // What this machine still knows from before a removal would bring back the copies of then.
+    let secret = secret.filter(|secret| is_managed && is_in_force(secret));
+    if secret.is_none() && is_managed {
+        return match push(client, rows, None, &settings(members, None), false, progress).await {
+            // With a new secret, all copies would begin anew.
+            Err(failure) if failure.exit == Exit::Config && failure.why().contains("jobs.engine_secret") => {
+                Err(Failure::new(
+                    Exit::Failure,
+                    "nothing was changed",
+                    "some members came later and do not know the secret of those that keep copies, and neither does this machine",
+                    format!(
+                        "run this on one of them: {}. If none of them knows it, `lineside jobs engine remove` and `add` begin \
+                         anew",
+                        members.join(", ")
+                    ),
+                ))
+            }
+            told => told.map(drop),
+        };
+    }
+    let secret = secret.unwrap_or_else(EngineSecret::random);
+    push(client, rows, None, &settings(members, Some(secret.as_str())), false, progress).await.map(drop)
+}
+
+/// What members are told. Without a secret, they keep theirs.
+fn settings(members: &[String], secret: Option<&str>) -> String {
+    let secret = secret.map(|secret| format!("engine_secret = \"{secret}\"\n")).unwrap_or_default();
+    format!("[jobs]\nengine = {}\n{secret}", json!(members))
+}
+
+fn check_count(members: &[String]) -> Result<(), Failure> {
+    let (why, remedy) = match members {
+        [one, other] if one != other => (
+            "two servers cannot outvote a failure: a third one has to vote".to_owned(),
+            format!(
+                "name a third member: any PC will do, also one without models that runs `lineside gateway` or `lineside \
+                 node`: lineside jobs engine add {one} {other} NAME"
+            ),
+        ),
+        _ if (1..members.len()).any(|at| members[..at].contains(&members[at])) => {
+            ("a member is named twice".to_owned(), "name each of them once".to_owned())
+        }
+        [_] | [_, _, _] | [_, _, _, _, _] => return Ok(()),
+        _ => (format!("{} members were named", members.len()), "name one, three or five".to_owned()),
+    };
+    Err(Failure::new(Exit::Usage, "nothing was changed", why, remedy))
+}
+
+/// Whether these are there. Of those that have copies already, some may be away, as long as a majority is there. A machine
+/// that was set up anew has the name of its old self, which is away for good.
+fn check_members(rows: &[MemberRow], wanted: &[String], before: &[String]) -> Result<(), Failure> {
+    let there = wanted.iter().filter(|name| is_there(rows, name)).count();
+    let may_be_away = |name| there * 2 > wanted.len() && before.contains(name);
+    for name in wanted {
+        let named: Vec<_> = rows.iter().filter(|row| row.name == *name).collect();
+        let (why, remedy) = match named.iter().filter(|row| is_alive(row)).count() {
+            1 => continue,
+            0 if may_be_away(name) => continue,
+            0 if named.is_empty() => {
+                let mut names: Vec<_> =
+                    rows.iter().filter(|row| is_alive(row)).map(|row| &*row.name).collect();
+                names.sort_unstable();
+                (
+                    format!("there is no member {name:?}: those that are alive are {}", names.join(", ")),
+                    "name members as `lineside members` lists them".to_owned(),
+                )
+            }
+            0 => (
+                format!("{name} is away ({})", named[0].state),
+                format!("start {name}, or name another member in its place"),
+            ),
+            _ => (
+                format!("several members have the name {name}"),
+                "give each a name of its own (member.name), and restart them".to_owned(),
+            ),
+        };
+        return Err(Failure::new(Exit::Failure, "nothing was changed", why, remedy));
+    }
+    Ok(())
+}
+
+fn is_there(rows: &[MemberRow], name: &str) -> bool {
+    rows.iter().any(|row| row.name == name && is_alive(row))
+}
+
+fn is_alive(row: &MemberRow) -> bool {
+    row.state.parse().is_ok_and(|state: Standing| state == Standing::Alive)
+}
+
+/// Members by the numbers of their servers: whoever stays keeps its own, and new ones take those that are free.
+fn in_their_places(before: &[String], wanted: &[String]) -> Vec<String> {
+    let stays = |name: &&String| wanted.contains(name);
+    let mut new = wanted.iter().filter(|name| !before.iter().take(wanted.len()).any(|old| old == *name));
+    let place = |at: usize| before.get(at).filter(stays).or_else(|| new.next()).cloned();
+    (0..wanted.len()).filter_map(place).collect()
+}
+
+async fn engines(client: &Client) -> Result<Vec<Engine>, Failure> {
+    let list = ask(client, method::JOBS_LIST, &json!({"limit": 1})).await?;
+    let engines = list["engines"].as_array().into_iter().flatten();
+    Ok(engines.filter_map(|engine| Engine::deserialize(engine).ok()).collect())
+}
+
+async fn until_copied(
+    client: &Client,
+    members: &[String],
+    alive: &[&String],
+    settled_for: Duration,
+    progress: &mut Progress,
+) -> Result<Vec<Engine>, Failure> {
+    let until = Instant::now() + COPIED_WITHIN;
+    let mut since = None;
+    loop {
+        sleep(LOOK_EVERY).await;
+        let waits = match engines(client).await {
+            Ok(engines) => match engines.iter().find_map(|engine| engine.waits_for(members, alive)) {
+                None if !engines.is_empty() => {
+                    if *since.get_or_insert_with(Instant::now) + settled_for <= Instant::now() {
+                        return Ok(engines);
+                    }
+                    progress.step("the new server may still have to be filled");
+                    continue;
+                }
+                None => "no gateway copies jobs yet".to_owned(),
+                Some(waits) => waits,
+            },
+            Err(failure) => failure.why().to_owned(),
+        };
+        since = None;
+        if until <= Instant::now() {
+            return Err(Failure::new(
+                Exit::Degraded,
+                "the members have the new settings, and jobs are not copied yet",
+                waits,
+                "`lineside jobs engine` says how each server is, and what to do",
+            ));
+        }
+        progress.step(waits);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::connect::tests as rows;
+
+    fn names(text: &str) -> Vec<String> {
+        text.split_whitespace().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn whoever_stays_keeps_its_number() {
+        for (before, wanted, after) in [
+            ("", "press weld paint", "press weld paint"),
+            ("press weld paint", "paint hall press", "press hall paint"),
+            ("press", "weld press hall", "press weld hall"),
+            ("press weld paint", "paint", "paint"),
+            ("press weld paint", "", ""),
+        ] {
+            assert_eq!(in_their_places(&names(before), &names(wanted)), names(after), "{before} to {wanted}");
+        }
+    }
+
+    #[test]
+    fn members_keep_the_secret_that_they_have_unless_they_are_told_one() {
+        assert_eq!(settings(&names("press"), None), "[jobs]\nengine = [\"press\"]\n");
+        assert_eq!(settings(&[], Some("none")), "[jobs]\nengine = []\nengine_secret = \"none\"\n");
+    }
+
+    #[test]
+    fn who_names_two_is_told_that_any_pc_can_be_the_third() {
+        let why = check_count(&names("press weld")).unwrap_err().text();
+        assert!(why.contains("a third") && why.contains("any PC"), "{why}");
+        for wrong in ["press press weld", "a b c d"] {
+            assert!(check_count(&names(wrong)).is_err(), "{wrong}");
+        }
+        assert!(check_count(&names("a b c")).is_ok());
+    }
+
+    #[test]
+    fn only_members_that_are_there_can_keep_copies() {
+        let mut list = [rows::row("press", Vec::new()), rows::row("paint", Vec::new())];
+        assert!(check_members(&list, &names("press paint"), &[]).is_ok());
+        let why = check_members(&list, &names("press wled"), &[]).unwrap_err().text();
+        assert!(why.contains("no member \"wled\"") && why.contains("paint, press"), "{why}");
+        list[1].state = "down".to_owned();
+        let why = check_members(&list, &names("press paint"), &[]).unwrap_err().text();
+        assert!(why.contains("away (down)"), "{why}");
+        let again = [list[0].clone(), list[1].clone(), rows::row("paint", Vec::new())];
+        assert!(check_members(&again, &names("press paint"), &[]).is_ok(), "it was set up anew");
+    }
+
+    #[test]
+    fn a_member_that_keeps_copies_may_be_away_while_another_one_is_replaced() {
+        let mut list = ["press", "paint", "hall"].map(|name| rows::row(name, Vec::new()));
+        list[1].state = "down".to_owned();
+        let before = names("press weld paint");
+        assert!(check_members(&list, &names("press hall paint"), &before).is_ok());
+        assert!(check_members(&list, &names("press hall paint"), &[]).is_err());
+        assert!(check_members(&list, &names("press weld paint"), &before).is_err(), "two are away");
+    }
+}

@@ -1,0 +1,188 @@
+//! How the servers with the copies are, by what gateways and members say.
+
+use lineside_wire::{MemberRow, problem};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::is_alive;
+use crate::{
+    exit::{Exit, Outcome},
+    output::{self, Format, Table},
+};
+
+/// The servers with the copies, as one gateway finds them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(in crate::commands::jobs) struct Engine {
+    pub(super) gateway: String,
+    #[serde(default)]
+    pub(super) servers: Vec<String>,
+    #[serde(default)]
+    pub(super) managed: bool,
+    /// Of the secret that lets members in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) fingerprint: Option<String>,
+    pub(super) connected: bool,
+    pub(super) copies: u8,
+    #[serde(default)]
+    pub(super) replicas: Vec<Replica>,
+    pub(super) error: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Replica {
+    pub(super) name: String,
+    pub(super) status: String,
+}
+
+/// A server, as it is shown.
+#[derive(Debug, PartialEq, Eq, Serialize)]
+struct Server {
+    name: String,
+    /// `current`, `behind`, `off`, or `unknown` while no gateway reaches a majority.
+    status: String,
+    /// What is wrong, and what to do.
+    error: Option<String>,
+}
+
+impl Engine {
+    /// What is missing until this gateway copies jobs to all of these members that are alive.
+    pub(super) fn waits_for(&self, members: &[String], alive: &[&String]) -> Option<String> {
+        let is_current = |name: &&String| self.status_of(name) == Some("current");
+        let is_done = self.connected && self.servers == members && alive.iter().all(is_current);
+        let why = self.error.as_deref().unwrap_or("the servers begin");
+        (!is_done).then(|| format!("{}: {why}", self.gateway))
+    }
+
+    /// How a server is; `None` while this gateway does not know.
+    pub(super) fn status_of(&self, name: &str) -> Option<&str> {
+        let found = self.replicas.iter().find(|replica| replica.name == name);
+        found.filter(|_| self.connected).map(|replica| &*replica.status)
+    }
+
+    /// What it means for the jobs of this gateway.
+    pub(in crate::commands::jobs) fn told(&self) -> String {
+        let Self { gateway, connected, copies, error, .. } = self;
+        let error = error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        match (connected, copies) {
+            (false, _) => format!("{gateway} cannot copy jobs to other machines{error}"),
+            (true, 0..=2) => {
+                format!("{gateway} copies jobs to one server, and loses them with both disks{error}")
+            }
+            (true, copies) => format!("{gateway} copies jobs to {copies} servers{error}"),
+        }
+    }
+}
+
+/// How each server is, by what gateways and members say.
+fn servers(engines: &[Engine], rows: &[MemberRow]) -> Vec<Server> {
+    let Some(first) = engines.iter().find(|engine| engine.connected).or(engines.first()) else {
+        return Vec::new();
+    };
+    let server = |name: &String| {
+        let found = first.replicas.iter().find(|replica| replica.name == *name);
+        let mut status = found.map_or("unknown", |replica| &*replica.status);
+        let mut error = None;
+        if first.managed {
+            match rows.iter().find(|row| row.name == *name && is_alive(row)) {
+                Some(row) => error = wrong_with(row, engines),
+                // The other servers notice it later.
+                None => (status, error) = ("off", Some(how_to_replace(name, &first.servers))),
+            }
+        }
+        Server { name: name.clone(), status: status.to_owned(), error }
+    };
+    if first.managed || first.replicas.is_empty() {
+        first.servers.iter().map(server).collect()
+    } else {
+        // The servers of a plant have names of their own.
+        first.replicas.iter().map(|replica| server(&replica.name)).collect()
+    }
+}
+
+/// What to do about a member that is away.
+fn how_to_replace(name: &str, all: &[String]) -> String {
+    let others: Vec<_> =
+        all.iter().map(|other| if other == name { "NAME" } else { other.as_str() }).collect();
+    format!(
+        "it is away: start it, or give its place to another member: lineside jobs engine add {}",
+        others.join(" ")
+    )
+}
+
+/// What is wrong with the server of a member. What its gateway says of all servers is told beside it.
+fn wrong_with(row: &MemberRow, engines: &[Engine]) -> Option<String> {
+    let problem = row.member.as_ref()?.problems.get(problem::JOBS)?;
+    let is_of_gateway = |engine: &Engine| {
+        engine.gateway == row.name && engine.error.as_ref().is_some_and(|error| problem.ends_with(error))
+    };
+    (!engines.iter().any(is_of_gateway)).then(|| problem.clone())
+}
+
+pub(super) fn show(engines: &[Engine], rows: &[MemberRow], output: Format) -> Outcome {
+    let servers = servers(engines, rows);
+    let is_well = engines.iter().all(|engine| engine.connected && engine.error.is_none());
+    let exit = if is_well { Exit::Ok } else { Exit::Degraded };
+    if output == Format::Json {
+        output::json(&json!({"servers": servers, "gateways": engines}))?;
+        return Ok(exit);
+    }
+    if engines.is_empty() {
+        output::note(
+            "each job is on the disk of one machine alone: `lineside jobs engine add NAME NAME NAME` has three members \
+             keep copies",
+        );
+        return Ok(exit);
+    }
+    let mut table = Table::new(["SERVER", "STATUS", "REASON"]);
+    for Server { name, status, error } in servers {
+        table.row([name, status, error.unwrap_or_default()]);
+    }
+    output::data(table)?;
+    for engine in engines {
+        output::note(engine.told());
+    }
+    let copies = |row: &&MemberRow| engines.iter().any(|engine| engine.gateway == row.name);
+    let is_gateway = |row: &&MemberRow| row.member.as_ref().is_some_and(|member| member.gateway);
+    for row in rows.iter().filter(|row| is_alive(row)).filter(is_gateway).filter(|row| !copies(row)) {
+        output::note(format_args!(
+            "{} copies no jobs: it came later, or takes none; `lineside jobs engine add` with the same names tells it",
+            row.name
+        ));
+    }
+    Ok(exit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::connect::tests as rows;
+
+    fn names(text: &str) -> Vec<String> {
+        text.split_whitespace().map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn each_server_is_told_with_what_to_do() {
+        let mut list = ["press", "weld", "paint"].map(|name| rows::row(name, Vec::new()));
+        list[2].state = "down".to_owned();
+        let replica =
+            |(name, status): (&str, &str)| Replica { name: name.to_owned(), status: status.to_owned() };
+        let engine = Engine {
+            servers: names("press weld paint"),
+            managed: true,
+            connected: true,
+            copies: 3,
+            replicas: [("press", "current"), ("weld", "current"), ("paint", "off")].map(replica).to_vec(),
+            ..Engine::default()
+        };
+        let found = servers(&[Engine::default(), engine.clone()], &list);
+        assert_eq!(found.iter().map(|one| &*one.status).collect::<Vec<_>>(), ["current", "current", "off"]);
+        assert!(found[2].error.as_ref().unwrap().contains("lineside jobs engine add press weld NAME"));
+        let all = names("press weld paint");
+        let alive: Vec<_> = all.iter().collect();
+        assert!(engine.waits_for(&all, &alive).is_some(), "one is off");
+        assert_eq!(engine.waits_for(&all, &alive[..2]), None);
+        let replicas = ["press", "weld", "paint"].map(|name| replica((name, "current"))).to_vec();
+        assert_eq!(Engine { replicas, ..engine }.waits_for(&all, &alive), None);
+    }
+}

@@ -1,0 +1,211 @@
+//! `lineside models copies`: which member has which version, and what was removed.
+
+use std::{cmp::Reverse, fmt::Write as _};
+
+use clap::Args;
+use lineside_client::Standing;
+use lineside_copies::{Machine, asked_copies, place};
+use lineside_wire::{MemberRow, ModelCopy, ModelName, ModelRemoval, SharedModels};
+use serde::Serialize;
+
+use super::{
+    super::connect::{ConnectArgs, label, members},
+    list::size,
+};
+use crate::{
+    exit::{Exit, Outcome},
+    output::{self, Format, FormatArgs, Table},
+};
+
+/// What is listed.
+#[derive(Debug, Args)]
+pub(super) struct CopiesArgs {
+    /// Only this model
+    name: Option<ModelName>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+/// One content of a version.
+#[derive(Debug, Serialize)]
+struct Content {
+    #[serde(flatten)]
+    copy: ModelCopy,
+    /// Who has it, and how.
+    members: Vec<Holder>,
+    /// Whether it was removed from the cluster.
+    removed: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct Holder {
+    name: String,
+    /// `by hand`, `copy`, `copying`.
+    state: &'static str,
+}
+
+impl CopiesArgs {
+    /// Lists who has what.
+    pub(super) fn run(self) -> Outcome {
+        let Self { name, connect, format: FormatArgs { output } } = self;
+        connect.run(async move |client| {
+            let list = members(client).await?;
+            let mut contents = contents(&list.members);
+            contents.retain(|content| name.as_ref().is_none_or(|name| content.copy.name == *name));
+            match output {
+                Format::Json => output::json(&contents)?,
+                Format::Table if contents.is_empty() => {
+                    output::note(
+                        "no member shares a model: `lineside models` lists what each serves by itself",
+                    );
+                }
+                Format::Table => output::data(table(&contents))?,
+            }
+            Ok(Exit::Ok)
+        })
+    }
+}
+
+fn contents(rows: &[MemberRow]) -> Vec<Content> {
+    let mut contents: Vec<Content> = Vec::new();
+    let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+    let shared: Vec<(&MemberRow, &SharedModels)> =
+        present.filter_map(|row| Some((row, row.member.as_ref()?.shared.as_deref()?))).collect();
+    let is_removed = |copy: &ModelCopy| {
+        let words = shared.iter().flat_map(|(_, shared)| &shared.removals);
+        let words = words.filter(|word| {
+            (&word.name, word.version, word.manifest) == (&copy.name, copy.version, copy.manifest)
+        });
+        words.max_by_key(|word| word.at_ms).is_some_and(|ModelRemoval { restored, .. }| !restored)
+    };
+    for (row, copy) in
+        shared.iter().flat_map(|(row, shared)| shared.copies.iter().map(move |copy| (*row, copy)))
+    {
+        let state = match copy {
+            ModelCopy { partial: true, .. } => "copying",
+            ModelCopy { by_hand: true, .. } => "by hand",
+            ModelCopy { .. } => "copy",
+        };
+        let holder = Holder { name: label(rows, row), state };
+        let same = |content: &&mut Content| {
+            (&content.copy.name, content.copy.version, content.copy.manifest)
+                == (&copy.name, copy.version, copy.manifest)
+        };
+        match contents.iter_mut().find(same) {
+            Some(content) => content.members.push(holder),
+            None => contents.push(Content {
+                copy: copy.clone(),
+                members: vec![holder],
+                removed: is_removed(copy),
+            }),
+        }
+    }
+    contents.sort_by(|a, b| (&a.copy.name, a.copy.version).cmp(&(&b.copy.name, b.copy.version)));
+    contents
+}
+
+/// Which machines have the newest version of a model, which get it, and why; empty where none is shared.
+pub(super) fn placement(rows: &[MemberRow], name: &ModelName) -> String {
+    let contents = contents(rows);
+    let of_name = contents.iter().filter(|content| content.copy.name == *name && !content.removed);
+    // Of two under one version, members take the earlier one, and of equally old ones that with the lower hash.
+    let chosen = |content: &&Content| {
+        let copy = &content.copy;
+        (copy.version, Reverse(copy.changed_ms), Reverse(copy.manifest))
+    };
+    let Some(Content { copy, .. }) = of_name.max_by_key(chosen) else {
+        return String::new();
+    };
+    let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+    let sharing: Vec<_> =
+        present.filter_map(|row| Some((row, row.member.as_ref()?.shared.as_deref()?))).collect();
+    let machines: Vec<_> = sharing.iter().map(|(row, shared)| Machine { node: row.node, shared }).collect();
+    let placements = place(copy, &machines);
+    let mut text = format!("\n{name} version {} in the cluster\n", copy.version);
+    for (row, shared) in sharing {
+        let Some(placement) = placements.get(&row.node) else { continue };
+        let own = shared.copies.iter().find(|own| own.manifest == copy.manifest && own.name == *name);
+        let state = match own {
+            Some(ModelCopy { partial: true, .. }) => "is copying it",
+            Some(_) => "has it",
+            None if placement.has() => "gets it",
+            None => "does not get it",
+        };
+        // Writing to a String cannot fail.
+        let _ = writeln!(text, "  {} {state}: {}", label(rows, row), placement.as_str());
+    }
+    let asked = asked_copies(copy, &machines);
+    let holders = machines.iter().flat_map(|machine| &machine.shared.copies);
+    let mut reasons =
+        holders.filter(|own| own.name == *name && own.copies == asked && !own.why_more.is_empty());
+    if let Some(ModelCopy { why_more, .. }) = reasons.next() {
+        let _ = writeln!(text, "  {asked} machines shall have it for its load: {why_more}");
+    }
+    text
+}
+
+fn table(contents: &[Content]) -> Table {
+    let mut table = Table::new(["MODEL", "VERSION", "SIZE", "CONTENT", "MEMBERS"]).right([2]);
+    for Content { copy, members, removed } in contents {
+        let members = members.iter().map(|holder| match holder.state {
+            "copy" => holder.name.clone(),
+            state => format!("{} ({state})", holder.name),
+        });
+        let mut members = members.collect::<Vec<_>>().join(", ");
+        if *removed {
+            members += ", removed";
+        }
+        table.row([
+            copy.name.to_string(),
+            copy.version.to_string(),
+            size(copy.bytes),
+            copy.manifest.short(),
+            members,
+        ]);
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::{ContentHash, ModelVersion, testing};
+
+    use super::*;
+
+    fn copy(version: u64, content: u8) -> ModelCopy {
+        ModelCopy {
+            name: "weld".parse().unwrap(),
+            version: ModelVersion(version),
+            manifest: ContentHash::from_bytes([content; 32]),
+            bytes: 2048,
+            memory_bytes: 0,
+            origin: testing::node_id("press"),
+            since_ms: 1,
+            changed_ms: 1,
+            copies: 0,
+            place: String::new(),
+            by_hand: false,
+            partial: false,
+            serves: true,
+            why_more: String::new(),
+        }
+    }
+
+    fn row(name: &str, copies: Vec<ModelCopy>) -> MemberRow {
+        let mut member = testing::member(name, Vec::new());
+        member.shared = Some(Box::new(SharedModels { copies, ..SharedModels::default() }));
+        testing::row_of(member)
+    }
+
+    #[test]
+    fn each_content_has_a_line_with_those_who_have_it() {
+        let press = row("press", vec![ModelCopy { by_hand: true, ..copy(1, 1) }, copy(2, 2)]);
+        let paint = row("paint", vec![copy(1, 1), ModelCopy { partial: true, ..copy(2, 2) }]);
+        let text = table(&contents(&[press, paint])).to_string();
+        let lines: Vec<_> = text.lines().collect();
+        assert!(lines[1].contains("2.0 KiB") && lines[1].contains("press (by hand), paint"), "{text}");
+        assert!(lines[2].contains("press, paint (copying)"), "{text}");
+    }
+}

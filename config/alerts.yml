@@ -1,0 +1,77 @@
+# Alerts for Prometheus: name this file under `rule_files`. docs/operations.md says what each means.
+groups:
+  - name: lineside
+    rules:
+      - alert: LinesideMachineDown
+        expr: max by (node, name) (lineside_node_up) == 0
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.name }} is down"
+          description: "Is it switched on, and in the network? Then look there: systemctl status lineside"
+
+      - alert: LinesideModelFails
+        expr: |
+          sum by (model) (rate(lineside_infer_requests_total{result=~"INTERNAL|INFERENCE_FAILED|LOST|MODEL_UNAVAILABLE|BUSY|DRAINING|UNREACHABLE|DEADLINE_EXCEEDED.*"}[5m]))
+            > 0.05 * sum by (model) (rate(lineside_infer_requests_total[5m]))
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.model }} fails: {{ $value | humanize }} requests a second"
+          description: "The last errors are on the page of each gateway, under Requests."
+
+      - alert: LinesideFailovers
+        expr: sum(rate(lineside_failovers_total[5m])) > 0.01 * sum(rate(lineside_infer_attempts_total[5m]))
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A machine fails again and again; others answer for it"
+          description: "Which one: lineside members"
+
+      - alert: LinesideMemberProblem
+        expr: max by (name, about) (lineside_member_problem) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.name }} cannot read its {{ $labels.about }}"
+          description: "Why: lineside status"
+
+      - alert: LinesideCertificateNotRenewed
+        expr: lineside_certificate_expiry_seconds < 3.5 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          description: "It renews by itself while a machine with the authority's key is on: lineside status"
+
+      - alert: LinesideWebCertificateNotRenewed
+        expr: lineside_web_certificate_expiry_seconds < 3.5 * 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate for HTTPS of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          description: "Renew the files of your own certificate, or see that a machine with the authority's key is on."
+
+      - alert: LinesideKeyNotValid
+        expr: sum by (instance) (rate(lineside_callers_refused_total{reason="key_not_valid"}[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Somebody uses an API key at {{ $labels.instance }} that is not valid"
+          description: "Has one expired? lineside keys list"
+
+      - alert: LinesideTrustDiffers
+        expr: max(lineside_trust_list_number) != min(lineside_trust_list_number)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A gateway has missed a revocation"
+          description: "Which one: lineside members"
+
+      - alert: LinesideClockWrong
+        expr: max by (name) (abs(lineside_clock_ahead_seconds)) > 300
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.name }} is off by {{ $value | humanizeDuration }}"
+          description: "Look there: timedatectl"

@@ -1,0 +1,343 @@
+//! What a member remembers of the models that people put into its repository, and of what was removed from the cluster.
+//!
+//! When a content came, and from whom, decides between two contents under one version; so it has to outlive restarts.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+    time::UNIX_EPOCH,
+};
+
+use lineside_disk::{self as disk, SECRET_MODE};
+use lineside_wire::{COPIES_MAX, ContentHash, ModelCopy, ModelName, ModelRemoval, ModelVersion, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// The file, beside the copies.
+const FILE: &str = "known.json";
+
+/// Longest file that is read: all that is remembered, and as much again.
+const BYTES_MAX: u64 = 4 << 20;
+
+/// How long a removal is remembered, in milliseconds, if there is room: a machine that was off for a year must not bring the
+/// model back.
+const REMOVALS_KEPT_MS: u64 = 2 * 366 * 24 * 3600 * 1000;
+
+/// What is remembered.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownModels {
+    /// What people put into the repository here.
+    #[serde(default)]
+    pub versions: Vec<KnownVersion>,
+    /// What was removed from the cluster, and what was brought back.
+    #[serde(default)]
+    pub removals: Vec<ModelRemoval>,
+}
+
+/// A version that a person put into the repository here.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownVersion {
+    /// The model's name.
+    pub name: ModelName,
+    /// Its version.
+    pub version: ModelVersion,
+    /// Its content.
+    pub manifest: ContentHash,
+    /// The member that brought it into the cluster.
+    pub origin: NodeId,
+    /// When that member brought in the first content of this version, in milliseconds since 1970.
+    pub since_ms: u64,
+    /// When that member gave the version this content.
+    pub changed_ms: u64,
+    /// The model's file.
+    pub file: PathBuf,
+    /// Its length, and when it was written, in milliseconds since 1970.
+    #[serde(default)]
+    stamp: (u64, u64),
+    /// Whether somebody has deleted it here: it is not copied back.
+    #[serde(default)]
+    pub deleted: bool,
+}
+
+impl KnownVersion {
+    /// Whether another file has taken the place of the one that is known.
+    #[must_use]
+    pub fn has_changed(&self) -> bool {
+        stamp_of(&self.file) != self.stamp
+    }
+}
+
+fn stamp_of(file: &Path) -> (u64, u64) {
+    let Ok(metadata) = std::fs::metadata(file) else { return (0, 0) };
+    let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let modified = modified.unwrap_or_default().as_millis();
+    (metadata.len(), u64::try_from(modified).unwrap_or(u64::MAX))
+}
+
+impl KnownModels {
+    /// What was remembered in this directory; nothing where that cannot be read.
+    #[must_use]
+    pub fn load(directory: &Path) -> Self {
+        let file = directory.join(FILE);
+        match disk::read(&file, BYTES_MAX) {
+            Ok(None) => Self::default(),
+            Ok(Some(bytes)) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
+                tracing::warn!(file = %file.display(), %error, "what was known of models cannot be read: it is forgotten");
+                drop(disk::set_aside(&file));
+                Self::default()
+            }),
+            Err(error) => {
+                tracing::warn!(file = %file.display(), %error, "what was known of models cannot be read");
+                Self::default()
+            }
+        }
+    }
+
+    /// Remembers it for the next start.
+    ///
+    /// # Errors
+    /// The directory cannot be written.
+    pub fn save(&self, directory: &Path) -> io::Result<()> {
+        let bytes = serde_json::to_vec(self).map_err(io::Error::other)?;
+        disk::write_whole(&directory.join(FILE), &bytes, SECRET_MODE)
+    }
+
+    /// Takes in that a version lies in the repository with this content. `others` is what the other members have.
+    pub fn found<'a>(
+        &mut self,
+        (name, version, manifest, file): (&ModelName, ModelVersion, ContentHash, &Path),
+        mut others: impl Iterator<Item = &'a ModelCopy>,
+        own: NodeId,
+        now_ms: u64,
+    ) -> &KnownVersion {
+        let at = self.versions.iter().position(|known| known.name == *name && known.version == version);
+        let new = |since_ms| KnownVersion {
+            name: name.clone(),
+            version,
+            manifest,
+            origin: own,
+            since_ms,
+            changed_ms: now_ms,
+            file: file.to_owned(),
+            stamp: stamp_of(file),
+            deleted: false,
+        };
+        let known = match at.map(|at| self.versions.remove(at)) {
+            Some(known) if known.manifest == manifest => {
+                KnownVersion { file: file.to_owned(), stamp: stamp_of(file), deleted: false, ..known }
+            }
+            // Who brought a version in may replace it.
+            // Its clock may have been set back: the new content is the later one all the same.
+            Some(known) if known.origin == own => {
+                KnownVersion { changed_ms: now_ms.max(known.changed_ms + 1), ..new(known.since_ms) }
+            }
+            Some(_) | None => {
+                // Copied by hand to several machines, it came with the first of them.
+                let same = others
+                    .find(|copy| copy.name == *name && copy.version == version && copy.manifest == manifest);
+                same.map_or_else(
+                    || new(now_ms),
+                    |copy| KnownVersion {
+                        origin: copy.origin,
+                        since_ms: copy.since_ms,
+                        changed_ms: copy.changed_ms,
+                        ..new(now_ms)
+                    },
+                )
+            }
+        };
+        self.versions.push(known);
+        &self.versions[self.versions.len() - 1]
+    }
+
+    /// Looks which files are gone of those that do not serve any more. Whoever deletes a file here does not want it back
+    /// from the others.
+    pub fn look_for_deleted(&mut self, serving: &BTreeSet<(ModelName, ModelVersion)>) {
+        for known in self.versions.iter_mut().filter(|known| !known.deleted) {
+            let is_serving = serving.contains(&(known.name.clone(), known.version));
+            // Without the directory above, a disk is missing, and not a file.
+            let is_gone = |file: &Path| {
+                matches!(disk::is_there(file), Ok(false))
+                    && file.ancestors().skip(1).take(3).any(|above| above.is_dir())
+            };
+            if !is_serving && is_gone(&known.file) {
+                tracing::info!(
+                    model = %known.name, version = %known.version,
+                    "deleted here: it serves on where the others have it; `lineside models rm` removes it everywhere"
+                );
+                known.deleted = true;
+            }
+        }
+    }
+
+    /// Takes over what was removed, or brought back, elsewhere. Gives whether something is new.
+    pub fn merge<'a>(&mut self, removals: impl Iterator<Item = &'a ModelRemoval>, now_ms: u64) -> bool {
+        let before = self.removals.clone();
+        for removal in removals.filter(|removal| now_ms < removal.at_ms.saturating_add(REMOVALS_KEPT_MS)) {
+            let is_same = |known: &&mut ModelRemoval| {
+                known.name == removal.name
+                    && known.version == removal.version
+                    && known.manifest == removal.manifest
+            };
+            match self.removals.iter_mut().find(is_same) {
+                Some(known) if (known.at_ms, !known.restored) >= (removal.at_ms, !removal.restored) => {}
+                Some(known) => *known = removal.clone(),
+                None => self.removals.push(removal.clone()),
+            }
+        }
+        self.removals.retain(|removal| now_ms < removal.at_ms.saturating_add(REMOVALS_KEPT_MS));
+        // Of more than there is room for, every member keeps the same: the latest, and first those that are in force.
+        self.removals.sort_by(|a, b| {
+            let key = |removal: &ModelRemoval| (removal.name.clone(), removal.version, removal.manifest);
+            let order = a.restored.cmp(&b.restored).then(b.at_ms.cmp(&a.at_ms));
+            order.then_with(|| key(a).cmp(&key(b)))
+        });
+        self.removals.truncate(COPIES_MAX);
+        self.removals != before
+    }
+
+    /// Whether a person's file of this version is in the repository as it was last seen, also while it does not serve.
+    #[must_use]
+    pub fn has_file(&self, repository: &Path, ModelCopy { name, version, .. }: &ModelCopy) -> bool {
+        let mut known = self.versions.iter().filter(|known| known.name == *name && known.version == *version);
+        known.any(|known| {
+            !known.deleted
+                && known.file.starts_with(repository)
+                && !known.has_changed()
+                && self.removal(name, *version, known.manifest).is_none()
+                && known.file.is_file()
+        })
+    }
+
+    /// The removal of a content, if it is removed now.
+    #[must_use]
+    pub fn removal(
+        &self,
+        name: &ModelName,
+        version: ModelVersion,
+        manifest: ContentHash,
+    ) -> Option<&ModelRemoval> {
+        let mut removals = self.removals.iter().filter(|removal| !removal.restored);
+        removals.find(|removal| {
+            removal.name == *name && removal.version == version && removal.manifest == manifest
+        })
+    }
+
+    /// Whether somebody has deleted this content here by hand.
+    #[must_use]
+    pub fn is_deleted(&self, copy: &ModelCopy) -> bool {
+        self.versions.iter().any(|known| {
+            known.deleted
+                && known.name == copy.name
+                && known.version == copy.version
+                && known.manifest == copy.manifest
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::slice::from_ref;
+
+    use lineside_wire::testing::node_id;
+
+    use super::*;
+    use crate::{manifest::hash_of, plan::tests::copy};
+
+    const WELD: &str = "weld";
+
+    fn found(known: &mut KnownModels, content: &str, others: &[ModelCopy], now_ms: u64) -> KnownVersion {
+        let name = WELD.parse().unwrap();
+        let version = (&name, ModelVersion(1), hash_of(content.as_bytes()), Path::new("/models/weld.onnx"));
+        known.found(version, others.iter(), node_id("own"), now_ms).clone()
+    }
+
+    #[test]
+    fn a_replaced_file_keeps_the_time_at_which_its_version_came() {
+        let mut known = KnownModels::default();
+        let first = found(&mut known, "a", &[], 100);
+        assert_eq!((first.since_ms, first.changed_ms, first.origin), (100, 100, node_id("own")));
+        assert_eq!(found(&mut known, "a", &[], 200), first, "nothing has changed");
+        let second = found(&mut known, "b", &[], 300);
+        assert_eq!((second.since_ms, second.changed_ms), (100, 300));
+    }
+
+    #[test]
+    fn the_same_file_on_several_machines_came_with_the_first_of_them() {
+        let mut known = KnownModels::default();
+        let others = [copy(WELD, 1, "a", "press", 50)];
+        let same = found(&mut known, "a", &others, 100);
+        assert_eq!((same.since_ms, same.origin), (50, node_id("press")));
+        let other = found(&mut known, "b", &others, 200);
+        assert_eq!(
+            (other.since_ms, other.origin),
+            (200, node_id("own")),
+            "another content, by another person"
+        );
+    }
+
+    #[test]
+    fn what_is_deleted_by_hand_is_known_and_a_missing_disk_is_no_deletion() {
+        let home = tempfile::tempdir().unwrap();
+        let file = home.path().join("models/weld.onnx");
+        std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+        std::fs::write(&file, "a").unwrap();
+        let mut known = KnownModels::default();
+        let name: ModelName = WELD.parse().unwrap();
+        known.found((&name, ModelVersion(1), hash_of(b"a"), &file), [].iter(), node_id("own"), 1);
+        known.look_for_deleted(&BTreeSet::new());
+        assert!(!known.versions[0].deleted);
+        std::fs::remove_file(&file).unwrap();
+        known.look_for_deleted(&BTreeSet::new());
+        assert!(known.is_deleted(&copy(WELD, 1, "a", "press", 1)));
+        known.save(home.path()).unwrap();
+        assert_eq!(KnownModels::load(home.path()), known);
+    }
+
+    #[test]
+    fn of_too_many_removals_every_member_keeps_the_latest() {
+        let all: Vec<_> = (1..=COPIES_MAX as u64 + 5).collect();
+        let removal = |at_ms: &u64| ModelRemoval {
+            name: WELD.parse().unwrap(),
+            version: ModelVersion(*at_ms),
+            manifest: hash_of(b"a"),
+            at_ms: *at_ms,
+            restored: false,
+        };
+        let mut known = [KnownModels::default(), KnownModels::default()];
+        let removals: Vec<_> = all.iter().map(removal).collect();
+        known[0].merge(removals.iter(), 1);
+        for removal in removals.iter().rev() {
+            known[1].merge([removal].into_iter(), 1);
+        }
+        assert_eq!(known[0], known[1]);
+        assert_eq!(known[0].removals.len(), COPIES_MAX);
+        assert!(
+            known[0].removals.contains(&removals[all.len() - 1]) && !known[0].removals.contains(&removals[4])
+        );
+        assert!(!known[0].merge(removals.iter(), 1));
+    }
+
+    #[test]
+    fn of_two_words_about_one_content_the_later_one_counts_on_every_member() {
+        let removal = |at_ms, restored| ModelRemoval {
+            name: WELD.parse().unwrap(),
+            version: ModelVersion(1),
+            manifest: hash_of(b"a"),
+            at_ms,
+            restored,
+        };
+        let (removed, restored) = (removal(10, false), removal(20, true));
+        for order in [[&removed, &restored], [&restored, &removed]] {
+            let mut known = KnownModels::default();
+            assert!(known.merge(order.into_iter(), 30));
+            assert!(!known.merge(order.into_iter(), 30));
+            assert_eq!(known.removals, from_ref(&restored));
+        }
+        let mut known = KnownModels::default();
+        known.merge([&removed].into_iter(), 30);
+        assert!(known.removal(&removed.name, removed.version, removed.manifest).is_some());
+        assert!(known.merge([].into_iter(), u64::MAX), "some day it is forgotten");
+        assert!(known.removals.is_empty());
+    }
+}

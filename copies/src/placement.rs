@@ -1,0 +1,222 @@
+//! Which machines shall have a version.
+//!
+//! All of them, unless the model's settings say how many (`copies = 3`) or which (`place = "line=4"`). Each member works it
+//! out by itself, by rendezvous hashing: members that know the same agree without a word, and when one comes or goes, only
+//! the copies move that it is the first for. Pure.
+
+use std::collections::BTreeMap;
+
+use lineside_wire::{ModelCopy, ModelName, NodeId, SharedModels};
+
+use crate::fetch::mixed;
+
+/// A machine that could have a version.
+#[derive(Clone, Copy, Debug)]
+pub struct Machine<'a> {
+    /// Its id.
+    pub node: NodeId,
+    /// What it says of its models.
+    pub shared: &'a SharedModels,
+}
+
+/// Why a machine has a version, or shall have it, or not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Placement {
+    /// A person put it there.
+    ByHand,
+    /// It is one of those that shall have it.
+    Chosen,
+    /// Enough others shall have it.
+    NotNeeded,
+    /// A person put another file there under the same version, which serves there.
+    OtherFile,
+    /// Its labels are not those that the model asks for.
+    OtherLabels,
+    /// It has not enough memory for models.
+    NoMemory,
+}
+
+impl Placement {
+    /// Whether the machine shall have it.
+    #[must_use]
+    pub const fn has(self) -> bool {
+        matches!(self, Self::ByHand | Self::Chosen)
+    }
+
+    /// For a person.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::ByHand => "a person put it there",
+            Self::Chosen => "it is chosen",
+            Self::NotNeeded => "enough other machines have it",
+            Self::OtherFile => "a person put another file there under this version",
+            Self::OtherLabels => "its labels are others than the model's settings ask for",
+            Self::NoMemory => "it has not enough memory for it",
+        }
+    }
+}
+
+/// The place of each machine in the choice for a version.
+#[must_use]
+pub fn place(copy: &ModelCopy, machines: &[Machine<'_>]) -> BTreeMap<NodeId, Placement> {
+    let mut places = BTreeMap::new();
+    let mut fitting = Vec::new();
+    for Machine { node, shared } in machines {
+        let is_same = |other: &&ModelCopy| other.name == copy.name && other.version == copy.version;
+        let mut here = shared.copies.iter().filter(is_same);
+        if let Some(by_hand) = here.clone().find(|own| own.by_hand) {
+            let is_it = by_hand.manifest == copy.manifest;
+            places.insert(*node, if is_it { Placement::ByHand } else { Placement::OtherFile });
+        } else if !has_labels(shared, &copy.place) {
+            places.insert(*node, Placement::OtherLabels);
+        } else if here.all(|own| own.partial) && !has_memory(shared, copy) {
+            places.insert(*node, Placement::NoMemory);
+        } else {
+            fitting.push((order(&copy.name, *node), *node));
+        }
+    }
+    let by_hand = places.values().filter(|place| **place == Placement::ByHand).count();
+    let asked = asked_copies(copy, machines);
+    let wanted = if asked == 0 { usize::MAX } else { usize::from(asked) };
+    fitting.sort_unstable_by(|a, b| b.cmp(a));
+    for (at, (_, node)) in fitting.into_iter().enumerate() {
+        let is_chosen = at < wanted.saturating_sub(by_hand);
+        places.insert(node, if is_chosen { Placement::Chosen } else { Placement::NotNeeded });
+    }
+    places
+}
+
+/// How many machines shall have a version: the most that one of those says which serve it, for its load may need more than its
+/// settings say. 0 is all of them.
+#[must_use]
+pub fn asked_copies(copy: &ModelCopy, machines: &[Machine<'_>]) -> u16 {
+    let copies = machines.iter().flat_map(|machine| &machine.shared.copies);
+    let serving = copies.filter(|other| {
+        other.serves
+            && other.name == copy.name
+            && other.version == copy.version
+            && other.manifest == copy.manifest
+    });
+    serving.map(|other| other.copies).max().unwrap_or(copy.copies)
+}
+
+/// Whether a machine has all labels of a text such as `line=4, gpu=yes`.
+fn has_labels(shared: &SharedModels, place: &str) -> bool {
+    let mut wanted = place.split(',').map(str::trim).filter(|label| !label.is_empty());
+    wanted.all(|label| {
+        let (name, value) = label.split_once('=').unwrap_or((label, ""));
+        shared.labels.get(name.trim()).is_some_and(|own| own == value.trim())
+    })
+}
+
+/// Memory of a machine's other models: of each what serves, and at least its largest version. A model's old versions are on
+/// the disk and take none.
+pub(crate) fn memory_besides(copies: &[ModelCopy], name: &ModelName) -> u64 {
+    let mut taken: BTreeMap<&ModelName, (u64, u64)> = BTreeMap::new();
+    for copy in copies.iter().filter(|copy| copy.name != *name) {
+        let (serving, largest) = taken.entry(&copy.name).or_default();
+        if copy.serves {
+            *serving = serving.saturating_add(copy.memory_bytes);
+        }
+        *largest = (*largest).max(copy.memory_bytes);
+    }
+    taken.into_values().map(|(serving, largest)| serving.max(largest)).fold(0, u64::saturating_add)
+}
+
+fn has_memory(shared: &SharedModels, copy: &ModelCopy) -> bool {
+    let taken = memory_besides(&shared.copies, &copy.name);
+    shared.memory_bytes == 0 || taken.saturating_add(copy.memory_bytes) <= shared.memory_bytes
+}
+
+/// A machine's place in the order of a model: the largest is the first. All versions of a model have one order, so that a new
+/// one goes where the last one is. Members of different releases decide together, so it stays as it is.
+fn order(name: &ModelName, node: NodeId) -> u64 {
+    const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0000_0100_0000_01b3;
+    let hash = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(PRIME);
+    let name = name.as_str().as_bytes().iter().fold(BASIS, hash);
+    let halves = node.as_bytes().as_chunks::<8>().0;
+    halves.iter().fold(name, |hash, half| mixed(hash ^ u64::from_le_bytes(*half)))
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::testing::node_id;
+
+    use super::*;
+    use crate::plan::tests::copy;
+
+    struct Floor(Vec<(NodeId, SharedModels)>);
+
+    impl Floor {
+        fn of(count: usize) -> Self {
+            let machine = |n| (node_id(&format!("machine-{n}")), SharedModels::default());
+            Self((0..count).map(machine).collect())
+        }
+
+        fn chosen(&self, copy: &ModelCopy) -> Vec<usize> {
+            let machines: Vec<_> =
+                self.0.iter().map(|(node, shared)| Machine { node: *node, shared }).collect();
+            let places = place(copy, &machines);
+            (0..self.0.len()).filter(|at| places[&self.0[*at].0].has()).collect()
+        }
+    }
+
+    #[test]
+    fn without_settings_all_machines_have_a_model_and_else_as_many_as_asked() {
+        let floor = Floor::of(9);
+        assert_eq!(floor.chosen(&copy("weld", 1, "a", "x", 1)).len(), 9);
+        let three = ModelCopy { copies: 3, ..copy("weld", 1, "a", "x", 1) };
+        let chosen = floor.chosen(&three);
+        assert_eq!(chosen.len(), 3);
+        assert_eq!(floor.chosen(&ModelCopy { version: lineside_wire::ModelVersion(2), ..three }), chosen);
+    }
+
+    #[test]
+    fn the_load_of_one_machine_brings_in_another() {
+        let mut floor = Floor::of(9);
+        let two = ModelCopy { copies: 2, ..copy("weld", 1, "a", "x", 1) };
+        let chosen = floor.chosen(&two);
+        floor.0[chosen[0]].1.copies.push(ModelCopy { copies: 3, ..two.clone() });
+        floor.0[chosen[1]].1.copies.push(two.clone());
+        let more = floor.chosen(&two);
+        assert!(more.len() == 3 && chosen.iter().all(|at| more.contains(at)), "{more:?}");
+    }
+
+    #[test]
+    fn a_lost_machine_moves_only_its_own_copies() {
+        let mut moved = 0;
+        for model in 0..100 {
+            let three = ModelCopy { copies: 3, ..copy(&format!("model-{model}"), 1, "a", "x", 1) };
+            let mut floor = Floor::of(9);
+            let before = floor.chosen(&three);
+            floor.0.pop();
+            let after = floor.chosen(&three);
+            assert_eq!(after.len(), 3);
+            let stays = before.iter().filter(|at| after.contains(at)).count();
+            assert_eq!(stays, before.iter().filter(|at| **at != 8).count());
+            moved += 3 - stays;
+        }
+        assert!((15..60).contains(&moved), "a third of them had it: {moved}");
+    }
+
+    #[test]
+    fn labels_memory_and_what_people_put_there_decide_first() {
+        let mut floor = Floor::of(6);
+        for at in [1, 4] {
+            floor.0[at].1.labels.insert("line".to_owned(), "4".to_owned());
+        }
+        let on_line = ModelCopy { place: "line=4".to_owned(), ..copy("weld", 1, "a", "x", 1) };
+        assert_eq!(floor.chosen(&on_line), [1, 4]);
+        assert!(floor.chosen(&ModelCopy { place: "line=4, gpu=yes".to_owned(), ..on_line }).is_empty());
+
+        let large = ModelCopy { memory_bytes: 800, copies: 2, ..copy("large", 1, "a", "x", 1) };
+        floor.0.iter_mut().for_each(|(_, shared)| shared.memory_bytes = 500);
+        floor.0[3].1.memory_bytes = 1000;
+        floor.0[5].1.copies.push(ModelCopy { by_hand: true, ..large.clone() });
+        assert_eq!(floor.chosen(&large), [3, 5]);
+        floor.0[3].1.copies.push(ModelCopy { memory_bytes: 300, ..copy("other", 1, "a", "x", 1) });
+        assert_eq!(floor.chosen(&large), [5]);
+    }
+}

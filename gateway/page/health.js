@@ -1,0 +1,123 @@
+/** What is wrong, since when, and what mends it: pure, from the news. */
+
+/**
+ * @typedef {"good" | "warn" | "bad" | "idle"} Level
+ * @typedef {{level: Level, what: string, why?: string, command?: string, at?: string, short?: string}} Finding
+ * `short` is what is read aloud, where the rest changes all the time.
+ */
+
+/** A certificate that ends sooner than this was not renewed in time: renewal is due at half of its life. */
+const CERTIFICATE_SOON_MS = 3 * 86_400_000;
+
+/** Share of failed requests from which a model counts as failing. */
+const FAILING = 0.05;
+
+/** Failed requests in a minute below which their share says nothing. */
+const FAILING_MIN = 3;
+
+/** Difference of clocks from which people are told, in milliseconds. */
+const CLOCK_MS = 5_000;
+
+/** Reasons for which a model was unloaded on purpose begin so. */
+const BY_ORDER = /^(unloaded on request|not loaded: this node loads models on request only)/;
+
+/** @param {import("./live.js").Row} row */
+export const isPresent = (row) => row.state === "alive" || row.state === "suspect";
+
+/** How a machine is: how bad, and which word says it. @param {import("./live.js").Row} row @returns {{level: Level, word: string}} */
+export function machineState(row) {
+  const { state, member, ejected } = row;
+  if (state === "down") return { level: "bad", word: "down" };
+  if (state === "left" || state === "revoked") return { level: "idle", word: state };
+  // The gateway's own calls find out sooner than the members do together.
+  if (state === "suspect" || ejected === "broken") return { level: "warn", word: "noAnswer" };
+  if (member?.draining || ejected === "leaving") return { level: "idle", word: "leaving" };
+  if (member?.cordoned) return { level: "idle", word: "cordoned" };
+  if (ejected) return { level: "warn", word: "ejected" };
+  if (member?.problems && Object.keys(member.problems).length > 0) return { level: "warn", word: "failing" };
+  return { level: "good", word: "works" };
+}
+
+/**
+ * How a model is, by its best version.
+ * @param {import("./live.js").Model[]} versions @param {import("./live.js").Activity} [activity]
+ * @returns {{level: Level, word: string, reason?: string}}
+ */
+export function modelState(versions, activity) {
+  if (versions.some(serves)) {
+    return isFailing(activity) ? { level: "bad", word: "failing" } : { level: "good", word: "serves" };
+  }
+  const loading = versions.some((model) => model.state === "LOADING");
+  if (loading) return { level: "idle", word: "loading" };
+  const reason = versions.map((model) => model.reason).find(Boolean);
+  if (versions.every((model) => BY_ORDER.test(model.reason ?? ""))) return { level: "idle", word: "unloaded", reason };
+  return { level: "bad", word: "notServed", reason };
+}
+
+/** @param {import("./live.js").Model} model */
+export const serves = (model) => model.state === "READY" || Boolean(model.engine?.on_demand);
+
+/** @param {import("./live.js").Activity} [activity] */
+function isFailing(activity) {
+  if (!activity) return false;
+  return activity.failed_now >= FAILING_MIN && activity.failed_now >= FAILING * activity.calls_now;
+}
+
+/** The models by their names, each with its versions, the latest first. @param {import("./live.js").Model[]} models */
+export function byName(models) {
+  /** @type {Map<string, import("./live.js").Model[]>} */
+  const names = new Map();
+  for (const model of models) names.set(model.name, [model, ...(names.get(model.name) ?? [])]);
+  return names;
+}
+
+/**
+ * All that needs somebody, the worst first.
+ * @param {import("./live.js").News} news @param {typeof import("./words.js")} words @param {number} now @returns {Finding[]}
+ */
+export function findings(news, { t, time, until, share }, now) {
+  /** @type {Finding[]} */
+  const found = [];
+  const rows = news.members?.members ?? [];
+  for (const row of rows) {
+    const { name, member } = row;
+    const since = time(news.membersAt - row.seen_ms_ago);
+    const { word } = machineState(row);
+    if (word === "down") {
+      found.push({ level: "bad", what: t.memberDown(name, since), why: t.memberDownWhy, command: "systemctl status lineside", at: name });
+    } else if (word === "noAnswer") {
+      found.push({ level: "warn", what: t.memberSilent(name, since), why: t.memberSilentWhy, at: name });
+    } else if (word === "ejected") {
+      found.push({ level: "warn", what: t.memberEjected(name), why: t.memberEjectedWhy, at: name });
+    }
+    if (!isPresent(row) || !member) continue;
+    for (const problem of Object.values(member.problems ?? {})) {
+      found.push({ level: "warn", what: t.memberTrouble(name), why: problem, command: "lineside status", at: name });
+    }
+    const ends = member.certificate_expires * 1000;
+    if (ends > 0 && ends - now < CERTIFICATE_SOON_MS) {
+      found.push({ level: "warn", what: t.certificateEnds(name, until(ends)), why: t.certificateWhy, command: "lineside status", at: name });
+    }
+    if (Math.abs(row.clock_ahead_ms ?? 0) > CLOCK_MS) {
+      found.push({ level: "warn", what: t.memberTrouble(name), why: t.clockOff(`${Math.round((row.clock_ahead_ms ?? 0) / 1000)} s`), command: "timedatectl", at: name });
+    }
+  }
+  for (const [name, versions] of byName(news.models)) {
+    const activity = news.activity[name];
+    const { word, reason } = modelState(versions, activity);
+    if (word === "notServed") {
+      found.push({ level: "bad", what: t.modelMissing(name), why: reason, command: `lineside models ${quoted(name)}` });
+    } else if (word === "failing" && activity) {
+      const part = share(activity.failed_now / activity.calls_now);
+      found.push({ level: "bad", what: t.modelFails(name, part), why: t.modelFailsWhy, short: `${name}: ${t.failing}` });
+    }
+  }
+  if (news.members && !rows.some((row) => isPresent(row) && row.role === "node")) {
+    found.push({ level: "bad", what: t.noNode, command: "lineside status" });
+  }
+  // Sorting keeps the order of what is as bad.
+  return found.sort((a, b) => Number(b.level === "bad") - Number(a.level === "bad"));
+}
+
+/** A text as a shell takes it. @param {string} text */
+export const quoted = (text) => (/^[\w.:/@-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);

@@ -1,0 +1,241 @@
+/** What the gateway tells: one WebSocket for news and calls, and requests by HTTP. */
+
+/**
+ * @typedef {{node: string, name: string, address: string, state: string, role?: string, seen_ms_ago: number,
+ *   in_flight: number, p95_us?: number, calls: number, failures: number, ejected?: string, clock_ahead_ms?: number,
+ *   double?: string, member?: Member}} Row
+ * @typedef {{name: string, software: string, http?: string, gateway?: boolean, draining?: boolean, cordoned?: boolean,
+ *   weight?: number, load: {running: number, queued: number, slots: number}, models: Model[], authority?: boolean,
+ *   certificate_expires: number, problems?: Record<string, string>}} Member
+ * @typedef {{name: string, datatype: string, shape: number[]}} Tensor
+ * @typedef {{name: string, version: string, state: string, reason?: string, inputs: Tensor[], outputs: Tensor[],
+ *   slots: number, tasks?: string[], engine?: any}} Model
+ * @typedef {{name: string, calls: number[], failed: number[], rate: number, calls_now: number, failed_now: number,
+ *   p99_us: number, verdicts?: Record<string, number>}} Activity
+ * @typedef {{number: number, id: string, at: number, route: string, model?: string, node?: string, attempts: number,
+ *   queue_us: number, run_us: number, total_us: number, status: number, code?: string, message?: string,
+ *   kept?: boolean}} Request
+ * @typedef {{cluster: string, answered_by: string, members: Row[]}} Members
+ * @typedef {{at: number, membersAt: number, may: string[], members: Members | null, models: Model[],
+ *   activity: Record<string, Activity>, requests: number, jobs: number}} News
+ */
+
+/** An answer that says why there is none. */
+export class Refused extends Error {
+  /** @param {{message?: string, error?: any, code?: any, data?: any, status?: number}} body */
+  constructor(body) {
+    super(body.message ?? (typeof body.error === "string" ? body.error : body.error?.message) ?? `HTTP ${body.status}`);
+    this.code = String(body.data?.name ?? (typeof body.error === "object" ? body.error?.code : body.code) ?? "");
+    this.status = body.status;
+  }
+}
+
+const KEY = "lineside.key";
+
+/** Pauses before the next try to connect, in milliseconds. */
+const RETRY = [200, 500, 1000, 2000, 4000];
+
+/** News come every second: after so much silence the gateway is asked whether it is there, in milliseconds. */
+const SILENCE = 5_000;
+
+/** After so much, the connection counts as lost: a machine without power says no goodbye. */
+const SILENCE_MAX = 10_000;
+
+/**
+ * What is known now: `membersAt` is when the members were like this; `requests` and `jobs` are other numbers whenever there
+ * is something new to ask for.
+ * @type {News}
+ */
+export const news = nothingYet();
+
+/** @returns {News} */
+function nothingYet() {
+  // Without a prototype: a model may have the name of what every other object has, such as `constructor`.
+  return { at: 0, membersAt: 0, may: [], members: null, models: [], activity: Object.create(null), requests: 0, jobs: 0 };
+}
+
+/** How the connection is. */
+export const link = {
+  isOpen: false,
+  /** Since when it is not, in milliseconds. */
+  lost: 0,
+  needsKey: false,
+  /** Tries to connect since it was open last. */
+  tries: 0,
+  /** How often it was opened: answers of an earlier connection may be those of another gateway. */
+  opened: 0,
+};
+
+/** @type {(() => void)[]} */
+const listeners = [];
+/** @type {Map<number, {resolve: (result: any) => void, reject: (error: Error) => void}>} */
+const waiting = new Map();
+/** @type {WebSocket | null} */
+let socket = null;
+let calls = 0;
+let retry = 0;
+/** When something came last. */
+let heardAt = 0;
+
+/** Calls back after all news. @param {() => void} listener */
+export function onNews(listener) {
+  listeners.push(listener);
+}
+
+export function changed() {
+  listeners.forEach((listener) => listener());
+}
+
+/** The API key of this tab; gone when the tab is. */
+export function key() {
+  return sessionStorage.getItem(KEY) ?? "";
+}
+
+/** @param {string} key */
+export function logIn(key) {
+  if (key) sessionStorage.setItem(KEY, key);
+  else sessionStorage.removeItem(KEY);
+  news.may = [];
+  link.needsKey = false;
+  connect();
+}
+
+/** The gateway's clock, in milliseconds since 1970: that of a display may be anything. */
+let clockAhead = 0;
+export function now() {
+  return Date.now() - clockAhead;
+}
+
+/** Gives up the connection, and what was asked on it. */
+function hangUp() {
+  clearTimeout(retry);
+  socket?.close();
+  socket = null;
+  link.isOpen = false;
+  for (const { reject } of waiting.values()) reject(new Refused({ message: "the connection was lost" }));
+  waiting.clear();
+}
+
+export function connect() {
+  hangUp();
+  const address = location.origin.replace(/^http/, "ws") + "/rpc/ws";
+  // A browser lets a page set no headers here, so the key is the name of a protocol.
+  const protocols = ["jsonrpc-2.0", ...(key() ? ["lineside-key." + key()] : [])];
+  const own = new WebSocket(address, protocols);
+  socket = own;
+  heardAt = performance.now();
+  // One that was given up may still speak.
+  own.onopen = () => own === socket && begin();
+  own.onmessage = ({ data }) => own === socket && receive(JSON.parse(data));
+  own.onclose = () => own === socket && lose();
+}
+
+function begin() {
+  const own = socket;
+  link.isOpen = true;
+  // Without news there is nothing to see: `again` finds out whether the key is still good.
+  call("gateway.watch").catch(() => own === socket && lose());
+}
+
+function lose() {
+  hangUp();
+  link.lost ||= now();
+  retry = window.setTimeout(again, RETRY[Math.min(link.tries++, RETRY.length - 1)]);
+  changed();
+}
+
+/** Finds out whether a silent connection is one. To be called every second. */
+export function watch() {
+  const silence = performance.now() - heardAt;
+  if (socket && silence > SILENCE_MAX) lose();
+  else if (link.isOpen && silence > SILENCE && waiting.size === 0) call("health").catch(() => {});
+}
+
+/** A browser does not say why it got no WebSocket: a request does. */
+async function again() {
+  try {
+    const answer = await fetch("/v2", { headers: headers(), cache: "no-store", signal: AbortSignal.timeout(SILENCE) });
+    // Somebody has logged in meanwhile.
+    if (socket) return;
+    if (answer.status === 401) {
+      // The key is over, and the gateway may need none.
+      if (key() && (await fetch("/v2", { cache: "no-store" })).ok) {
+        sessionStorage.removeItem(KEY);
+        return location.reload();
+      }
+      link.needsKey = true;
+      changed();
+      return;
+    }
+  } catch {
+    // The gateway is not there: try on.
+  }
+  connect();
+}
+
+/** @param {any} message */
+function receive(message) {
+  heardAt = performance.now();
+  if (message.method === "$/subscription") {
+    const { result, seq } = message.params;
+    // The subscription has ended, as one does whose key has.
+    if (!result) return lose();
+    if (seq === 0) {
+      // What another key let the page see goes with it.
+      Object.assign(news, nothingYet());
+      Object.assign(link, { lost: 0, needsKey: false, tries: 0, opened: link.opened + 1 });
+    }
+    clockAhead = Date.now() - result.at;
+    const { activity, ...others } = result;
+    Object.assign(news, others);
+    // Parts that have not changed are left out.
+    if (others.members) news.membersAt = result.at;
+    if (activity) {
+      news.activity = nothingYet().activity;
+      for (const one of activity.models) news.activity[one.name] = one;
+    }
+    changed();
+    return;
+  }
+  const call = waiting.get(message.id);
+  waiting.delete(message.id);
+  if (message.error) call?.reject(new Refused(message.error));
+  else call?.resolve(message.result);
+}
+
+/** Calls a method of the gateway. @param {string} method @param {any} [params] @returns {Promise<any>} */
+export function call(method, params) {
+  return new Promise((resolve, reject) => {
+    if (socket?.readyState !== WebSocket.OPEN) return reject(new Refused({ message: "there is no connection" }));
+    const id = ++calls;
+    waiting.set(id, { resolve, reject });
+    socket.send(JSON.stringify({ jsonrpc: "2.0", id, method, params }));
+  });
+}
+
+/** @param {Record<string, string>} [more] @returns {Record<string, string>} */
+function headers(more) {
+  return key() ? { ...more, "X-Api-Key": key() } : { ...more };
+}
+
+/**
+ * Sends a request, and gives the answer if it is a good one.
+ * @param {string} path @param {RequestInit & {headers?: Record<string, string>}} [options] @returns {Promise<Response>}
+ */
+export async function ask(path, options = {}) {
+  const answer = await fetch(path, { ...options, headers: headers(options.headers), cache: "no-store" });
+  if (answer.ok) return answer;
+  const text = await answer.text();
+  let body;
+  try {
+    body = JSON.parse(text);
+  } catch {
+    body = { message: text };
+  }
+  throw new Refused({ ...body, status: answer.status });
+}
+
+/** Whether the caller may do this: a method's name. @param {string} method */
+export function may(method) {
+  return news.may.includes(method);
+}

@@ -1,0 +1,217 @@
+/** Machines: the map of the cluster, what is wrong with each, and how another one joins. */
+
+import { shape } from "./chart.js";
+import { h } from "./dom.js";
+import { findings, isPresent, machineState } from "./health.js";
+import { call, changed, may, news, now } from "./live.js";
+import { command, facts, state, trouble } from "./parts.js";
+import * as words from "./words.js";
+
+const { t } = words;
+
+/** Slots that are drawn one by one; more are a number. */
+const SLOTS_MAX = 32;
+
+/** Orders of an operator, by their methods. */
+const CORDON = "member.cordon";
+const UNDRAIN = "member.undrain";
+const DRAIN = "member.drain";
+
+/** The machine that somebody is about to shut down. */
+let leaving = "";
+/** The one that was not, in the end: its button has the focus again. */
+let spared = "";
+/** What came of the last order to a machine. @type {{node: string, error?: unknown}} */
+let ordered = { node: "" };
+
+/** The line for one more machine. @type {{isOpen: boolean, line?: string, error?: unknown, known: Set<string>}} */
+const joining = { isOpen: false, known: new Set() };
+
+export function view() {
+  const rows = news.members?.members ?? [];
+  const present = rows.filter(isPresent).length;
+  return [
+    h(
+      "div",
+      { class: "title" },
+      h("h1", null, t.machineCount(present)),
+      h("button", { class: "main", "aria-expanded": String(joining.isOpen), onclick: openJoining }, t.addMachine),
+    ),
+    joining.isOpen && joinPanel(rows),
+    h("ul", { class: "map" }, ...[...rows].sort(byPresence).map(machine)),
+  ];
+}
+
+/** @param {import("./live.js").Row} a @param {import("./live.js").Row} b */
+const byPresence = (a, b) => Number(isGone(a)) - Number(isGone(b)) || a.name.localeCompare(b.name);
+
+/** @param {import("./live.js").Row} row */
+const isGone = (row) => row.state === "left" || row.state === "revoked";
+
+/** @param {import("./live.js").Row} row */
+function machine(row) {
+  const { node, name, member } = row;
+  const { level, word } = machineState(row);
+  const isHere = node === news.members?.answered_by;
+  const only = { ...news, members: { cluster: "", answered_by: "", members: [row] }, models: [] };
+  const found = findings(only, words, now()).filter((finding) => finding.at === name);
+  return h(
+    "li",
+    { key: node, class: `machine ${level}` },
+    h(
+      "div",
+      { class: "head" },
+      h("h2", null, shape(level), h("span", null, name || node.slice(0, 8))),
+      h("span", { class: "word" }, /** @type {Record<string, any>} */ (t)[word]),
+    ),
+    ...found.map(({ what, why, command: mends }) => h("div", { class: "finding" }, h("p", null, h("strong", null, what), " ", why), mends && command(mends))),
+    member && isPresent(row) && loadOf(member, row.role === "node"),
+    member &&
+      facts(
+        row.role === "node" && [t.models, modelsOf(member)],
+        [t.version, member.software],
+        member.certificate_expires > 0 && [t.certificate, t.ends(words.until(member.certificate_expires * 1000))],
+        [t.address, row.address],
+      ),
+    (isHere || member?.authority) &&
+      h("p", { class: "small" }, [isHere && t.thisGateway, member?.authority && t.hasAuthority].filter(Boolean).join(", ")),
+    isPresent(row) && member && actions(row, member, isHere),
+  );
+}
+
+/** @param {import("./live.js").Member} member */
+function modelsOf(member) {
+  const served = new Set(member.models.filter((model) => model.state === "READY").map((model) => model.name));
+  const all = new Set(member.models.map((model) => model.name));
+  return served.size === all.size ? words.number(all.size) : `${served.size} / ${all.size}`;
+}
+
+/** @param {import("./live.js").Member} member @param {boolean} isNode */
+function loadOf({ load }, isNode) {
+  if (!isNode) return h("p", { class: "small" }, t.runsNoModels);
+  const running = Math.min(load.running, load.slots);
+  const text = [t.busy(load.running, load.slots), load.queued > 0 && t.waiting(load.queued)].filter(Boolean).join(", ");
+  return h(
+    "div",
+    { class: "load" },
+    load.slots <= SLOTS_MAX &&
+      h("span", { class: "slots", "aria-hidden": "true" }, ...Array.from({ length: load.slots }, (_, at) => h("i", { class: at < running && "busy" }))),
+    h("span", null, text),
+  );
+}
+
+/** @param {import("./live.js").Row} row @param {import("./live.js").Member} member @param {boolean} isHere */
+function actions(row, member, isHere) {
+  if (![CORDON, UNDRAIN, DRAIN].some(may) || member.draining) return null;
+  const page = member.http && !isHere && `${location.protocol}//${member.http}/#machines`;
+  // Nobody can make one machine empty another, but for the one with the authority's key.
+  const canOrder = isHere || news.members?.members.some((one) => one.node === news.members?.answered_by && one.member?.authority);
+  if (!canOrder) return h("p", { class: "small" }, t.ownOnly, " ", page && h("a", { href: page }, t.openPage));
+  return [
+    h(
+      "div",
+      { class: "actions" },
+      row.role === "node" &&
+        (member.cordoned
+          ? may(UNDRAIN) && h("button", { key: CORDON, class: "quiet", onclick: () => order(row, UNDRAIN) }, t.undrain)
+          : may(CORDON) && h("button", { key: CORDON, class: "quiet", onclick: () => order(row, CORDON) }, t.cordon)),
+      may(DRAIN) && leaving !== row.node && h("button", { key: DRAIN, class: "quiet", mount: spared === row.node && spare, onclick: () => askToLeave(row.node) }, t.drain),
+    ),
+    leaving === row.node &&
+      h(
+        "div",
+        { class: "ask", role: "group", "aria-label": t.drain },
+        h("p", null, t.drainAsk(row.name)),
+        h("button", { class: "danger", mount: focus, onclick: () => order(row, DRAIN) }, t.drainDo(row.name)),
+        h("button", { class: "quiet", onclick: () => askToLeave("") }, t.cancel),
+      ),
+    ordered.node === row.node && trouble(ordered.error),
+  ];
+}
+
+/** @param {HTMLElement} element */
+const focus = (element) => element.focus();
+
+/** Gives the focus back once: the button is made anew whenever somebody comes to this view. @param {HTMLElement} element */
+function spare(element) {
+  spared = "";
+  focus(element);
+}
+
+/** @param {string} node */
+function askToLeave(node) {
+  spared = node ? "" : leaving;
+  leaving = node;
+  changed();
+}
+
+/** @param {import("./live.js").Row} row @param {string} method */
+async function order({ node }, method) {
+  leaving = "";
+  ordered = { node };
+  changed();
+  try {
+    await call(method, { node });
+  } catch (error) {
+    ordered = { node, error };
+  }
+  changed();
+}
+
+function openJoining() {
+  Object.assign(joining, { isOpen: !joining.isOpen, line: undefined, error: undefined });
+  changed();
+}
+
+/** @param {import("./live.js").Row[]} rows */
+function joinPanel(rows) {
+  const holders = rows.filter((row) => isPresent(row) && row.member?.authority);
+  const isHere = holders.some((row) => row.node === news.members?.answered_by);
+  const newcomers = joining.line ? rows.filter((row) => isPresent(row) && !joining.known.has(row.node)) : [];
+  return h("section", { class: "panel", "aria-label": t.addMachine }, ...steps());
+
+  function steps() {
+    if (joining.line) {
+      return [
+        h("p", null, t.joinPaste),
+        command(joining.line, t.addMachine),
+        newcomers.length > 0
+          ? newcomers.map((row) => h("p", { key: row.node, role: "status" }, state("good", t.joined(row.name))))
+          : h("p", { class: "small", role: "status" }, t.joinWaits),
+      ];
+    }
+    const byHand = [h("p", { class: "small" }, t.joinByHand), command("lineside token create")];
+    if (!isHere && holders.length > 0) {
+      const { name, member } = holders[0];
+      const page = member?.http && `${location.protocol}//${member.http}/#machines`;
+      return [h("p", null, t.joinElsewhere(name), " ", page && h("a", { href: page }, t.openPage)), byHand];
+    }
+    if (!may("tokens.create")) return [h("p", null, t.joinNeedsKey), byHand];
+    return [
+      h(
+        "form",
+        { class: "row", onsubmit: makeLine },
+        h("label", null, t.joinWhat, h("select", { name: "role" }, h("option", { value: "node" }, t.joinNode), h("option", { value: "gateway" }, t.joinGateway))),
+        h("label", null, t.joinName, h("input", { name: "name", maxlength: 48, pattern: "[A-Za-z0-9_.\\-]+", autocomplete: "off", spellcheck: "false" })),
+        h("button", { class: "main" }, t.makeLine),
+      ),
+      trouble(joining.error),
+    ];
+  }
+}
+
+/** @param {SubmitEvent} event */
+async function makeLine(event) {
+  event.preventDefault();
+  const data = new FormData(/** @type {HTMLFormElement} */ (event.target));
+  const name = String(data.get("name")).trim();
+  joining.error = undefined;
+  try {
+    const { line } = await call("tokens.create", { role: data.get("role"), ...(name ? { name } : {}) });
+    joining.line = line;
+    joining.known = new Set(news.members?.members.map((row) => row.node));
+  } catch (error) {
+    joining.error = error;
+  }
+  changed();
+}

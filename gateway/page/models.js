@@ -1,0 +1,166 @@
+/** Models: what there is, how each runs and where, and trying it. */
+
+import { shape } from "./chart.js";
+import { h } from "./dom.js";
+import { byName, isPresent, modelState, serves } from "./health.js";
+import { call, changed, link, may, news } from "./live.js";
+import { facts, state, trouble } from "./parts.js";
+import { snippets } from "./snippets.js";
+import { tryIt } from "./try.js";
+import * as words from "./words.js";
+
+const { t } = words;
+
+let filter = "";
+
+/**
+ * What was asked about the model that is shown: the list has no room for all of it.
+ * @type {{name: string, state: string, info?: import("./live.js").Model, done?: number, error?: unknown, changes?: unknown, isBusy?: boolean}}
+ */
+let shown = { name: "", state: "" };
+
+/** @param {string} name */
+export function view(name) {
+  const models = byName(news.models);
+  const wanted = [...models].filter(([one]) => one.toLowerCase().includes(filter.toLowerCase()));
+  const versions = models.get(name);
+  if (versions) look(name, versions);
+  return [
+    h(
+      "div",
+      { class: `catalog${name ? " chosen" : ""}` },
+      h(
+        "aside",
+        null,
+        h("h1", null, t.models),
+        h("input", { type: "search", placeholder: t.filter, "aria-label": t.filter, oninput: find, value: filter }),
+        h("ul", null, ...wanted.map(([one, of]) => entry(one, of, one === name))),
+        wanted.length === 0 && h("p", { class: "small" }, models.size === 0 ? t.noModels : t.noMatch),
+      ),
+      h("article", { key: name, "aria-label": name }, versions ? details(name, versions) : h("p", { class: "small" }, name ? t.noMatch : t.choose)),
+    ),
+  ];
+}
+
+/** @param {InputEvent} event */
+function find(event) {
+  filter = /** @type {HTMLInputElement} */ (event.target).value;
+  changed();
+}
+
+/** @param {string} name @param {import("./live.js").Model[]} versions @param {boolean} isCurrent */
+function entry(name, versions, isCurrent) {
+  const { level, word } = modelState(versions, news.activity[name]);
+  const label = /** @type {Record<string, any>} */ (t)[word];
+  return h(
+    "li",
+    { key: name },
+    h("a", { href: `#models/${encodeURIComponent(name)}`, "aria-current": isCurrent && "true" }, shape(level), h("span", null, name), level !== "good" && h("small", null, label)),
+  );
+}
+
+/** Asks about a model when it is shown, and again when it has changed or the gateway was lost. @param {string} name @param {import("./live.js").Model[]} versions */
+async function look(name, versions) {
+  const now = [link.opened, ...versions.map((model) => `${model.version} ${model.state}`)].join();
+  if (shown.name === name && shown.state === now) return;
+  const asked = (shown = { ...(shown.name === name ? shown : {}), name, state: now });
+  // A key need not see them.
+  const statistics = call("models.statistics", { model: name }).catch(() => ({ models: [] }));
+  try {
+    asked.info = await call("models.get", { model: name });
+    asked.error = undefined;
+  } catch (error) {
+    asked.error = error;
+  }
+  const counted = await statistics;
+  asked.done = counted.models.reduce((/** @type {number} */ sum, /** @type {any} */ one) => sum + one.success.count, 0);
+  changed();
+}
+
+/** @param {string} name @param {import("./live.js").Model[]} versions */
+function details(name, versions) {
+  const { level, word, reason } = modelState(versions, news.activity[name]);
+  const { info, error, done } = shown;
+  const engine = info?.engine;
+  const isServed = versions.some(serves);
+  return [
+    h("p", { class: "back" }, h("a", { href: "#models" }, "← ", t.models)),
+    h(
+      "div",
+      { class: "title" },
+      h("h2", null, name),
+      state(level, /** @type {Record<string, any>} */ (t)[word]),
+      h(
+        "span",
+        { class: "actions" },
+        may("models.load") && !isServed && h("button", { key: "change", class: "main", disabled: shown.isBusy, onclick: () => change("models.load") }, t.loadModel),
+        may("models.unload") && isServed && h("button", { key: "change", class: "quiet", disabled: shown.isBusy, onclick: () => change("models.unload") }, t.unloadModel),
+      ),
+    ),
+    reason && h("p", { class: "finding" }, reason),
+    trouble(shown.changes),
+    trouble(error),
+    info && h("section", { key: "try", class: "panel try", "aria-label": t.tryIt }, h("h3", null, t.tryIt), isServed ? tryIt(info) : h("p", null, t.notNow)),
+    info && !engine?.text && h("section", { class: "tensors" }, tensors(t.takes, info.inputs), tensors(t.gives, info.outputs)),
+    h("section", null, h("h3", null, t.where), places(name)),
+    engine &&
+      facts(
+        [t.runsOn, `${engine.provider || "cpu"}, ${t.threads(engine.threads)}`],
+        engine.memory_bytes > 0 && [t.memory, words.size(engine.memory_bytes)],
+        done !== undefined && [t.requests, t.done(words.number(done))],
+        notes(engine).length > 0 && [t.findings, h("ul", null, ...notes(engine).map((text) => h("li", null, text)))],
+      ),
+    info && isServed && h("section", null, h("h3", null, t.fromPrograms), snippets(info)),
+  ];
+}
+
+/** @param {any} engine @returns {string[]} */
+const notes = (engine) => [...(engine.warnings ?? []), engine.finding, engine.isolation?.killed_by].filter(Boolean);
+
+/** @param {string} title @param {import("./live.js").Tensor[]} list */
+function tensors(title, list) {
+  return h(
+    "div",
+    null,
+    h("h3", null, title),
+    h("ul", null, ...list.map((one) => h("li", null, h("b", null, one.name), " ", h("code", null, `${one.datatype} ${shapeOf(one.shape)}`)))),
+  );
+}
+
+/** @param {number[]} shape */
+const shapeOf = (shape) => `[${shape.map((side) => (side < 0 ? "n" : side)).join(", ")}]`;
+
+/** Which machine has which versions, and how. @param {string} name */
+function places(name) {
+  const rows = news.members?.members.filter(isPresent) ?? [];
+  const having = rows.map((row) => ({ row, own: row.member?.models.filter((model) => model.name === name) ?? [] })).filter(({ own }) => own.length > 0);
+  return h(
+    "ul",
+    { class: "places" },
+    ...having.flatMap(({ row, own }) =>
+      own.map((model) => {
+        const { level, word } = modelState([model]);
+        const told = /** @type {Record<string, any>} */ (t)[word];
+        return h("li", { key: row.node + model.version }, shape(level), h("b", null, row.name), ` ${t.version} ${model.version} ${told}`, model.reason && h("span", { class: "small" }, model.reason));
+      }),
+    ),
+  );
+}
+
+/** @param {string} method */
+async function change(method) {
+  const { name } = shown;
+  Object.assign(shown, { isBusy: true, changes: undefined });
+  changed();
+  let changes;
+  try {
+    const { nodes } = await call(method, { model: name });
+    const failed = nodes.find((/** @type {any} */ one) => !one.done && !one.absent);
+    changes = failed && { message: `${failed.name}: ${failed.reason}` };
+  } catch (error) {
+    changes = error;
+  }
+  // Another model may be shown by now.
+  if (shown.name === name) Object.assign(shown, { isBusy: false, state: "", changes });
+  changed();
+}

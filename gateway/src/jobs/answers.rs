@@ -1,0 +1,216 @@
+//! The files that a batch makes: a line for each of its requests that was answered, or that failed.
+//!
+//! They lie nowhere. Each is read out of the jobs while it is sent, piece by piece, so that the longest batch takes no more
+//! memory than a short one, whichever gateway keeps it.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use http::{HeaderName, HeaderValue, Request, Response, StatusCode};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::Frame;
+use lineside_jobs::{Job, JobId, Page, Position, Status};
+use serde::Serialize;
+use serde_json::{
+    Value, json,
+    value::{RawValue, to_raw_value},
+};
+
+use super::{Acting, Jobs, endpoints, endpoints::parameter, files::FILE, replay, run, submit::refused};
+use crate::{
+    answer::Answer,
+    body::{BodyError, OutBody, Pieces},
+    errors::Refusal,
+    gateway::Gateway,
+    request_context::RequestContext,
+};
+
+/// From this length on a piece is sent, in bytes; one long answer is in one piece.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Jobs that are looked for in one step.
+const STEP: u32 = 100;
+
+/// Says behind which job the next piece begins; the last one does not have it.
+const CURSOR: HeaderName = HeaderName::from_static("x-lineside-cursor");
+
+/// The files that a batch makes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Which {
+    /// Of what succeeded.
+    Output,
+    /// Of what failed or was cancelled.
+    Errors,
+}
+
+impl Which {
+    /// What ends its id.
+    pub(super) const fn end(self) -> &'static str {
+        match self {
+            Self::Output => "-output",
+            Self::Errors => "-errors",
+        }
+    }
+
+    /// The one that this id is of, if it is of one.
+    pub(super) fn of(id: &str) -> Option<Self> {
+        [Self::Output, Self::Errors].into_iter().find(|which| id.ends_with(which.end()))
+    }
+
+    /// The same of a path such as `/v1/files/ID/content`.
+    pub(super) fn of_file(path: &str) -> Option<Self> {
+        Self::of(path.split('/').nth(3)?)
+    }
+
+    /// Its id.
+    pub(super) fn file(self, batch: JobId) -> String {
+        format!("{FILE}{batch}{}", self.end())
+    }
+
+    const fn states(self) -> &'static [Status] {
+        match self {
+            Self::Output => &[Status::Succeeded],
+            Self::Errors => &[Status::Failed, Status::Canceled],
+        }
+    }
+}
+
+/// Whether somebody asks for all of such a file, and not for a piece.
+pub(super) fn is_whole(ctx: &RequestContext<'_, '_>) -> bool {
+    let query = ctx.head.uri.query().unwrap_or_default();
+    Which::of_file(ctx.head.uri.path()).is_some() && parameter(query, "cursor").is_none()
+}
+
+/// One piece, from the gateway that keeps the jobs.
+pub(super) async fn piece(
+    ctx: &RequestContext<'_, '_>,
+    jobs: &Jobs,
+    batch: JobId,
+    which: Which,
+) -> Result<Answer, Refusal> {
+    let begin = endpoints::cursor(ctx.head.uri.query().unwrap_or_default())?;
+    let mut behind = begin.unwrap_or(Position::LATEST);
+    let mut lines = Vec::new();
+    let mut is_last = false;
+    while !is_last && lines.len() < PIECE_BYTES {
+        let only = which.states();
+        let page = Page { behind: Some(behind), batch: Some(batch.number), only, count: STEP, owner: None };
+        let found = jobs.store.list(page).await.map_err(refused)?;
+        is_last = found.len() < STEP as usize;
+        for job in found {
+            if lines.len() >= PIECE_BYTES {
+                is_last = false;
+                break;
+            }
+            let answer = jobs.store.answer(job.id).await.map_err(refused)?;
+            serde_json::to_writer(&mut lines, &Line::of(&job, answer.as_ref())).expect("it is JSON");
+            lines.push(b'\n');
+            behind = Position::of(&job);
+        }
+    }
+    let room = ctx.shared().bodies.reserve(lines.len())?;
+    let next = HeaderValue::try_from(behind.to_string()).expect("numbers are ASCII");
+    let headers = if is_last { Vec::new() } else { vec![(CURSOR, next)] };
+    Ok(Answer { headers, ..Answer::text(StatusCode::OK, "application/octet-stream", lines).holding(room) })
+}
+
+/// A line in OpenAI's form.
+#[derive(Serialize)]
+struct Line<'a> {
+    id: String,
+    custom_id: Option<&'a str>,
+    response: Option<Answered>,
+    error: Option<Value>,
+}
+
+#[derive(Serialize)]
+struct Answered {
+    status_code: u16,
+    request_id: String,
+    body: Box<RawValue>,
+}
+
+impl<'a> Line<'a> {
+    fn of(job: &'a Job, answer: Option<&lineside_jobs::Answer>) -> Self {
+        let request_id = job.id.to_string();
+        let id = format!("batch_req_{request_id}");
+        let response = answer.map(|answer| Answered {
+            status_code: answer.status,
+            request_id,
+            body: in_one_line(&String::from_utf8_lossy(&answer.body)),
+        });
+        let reason = job.attempts.last().map_or("it was cancelled", |last| last.reason.as_str());
+        let error = response.is_none().then(|| json!({"code": job.status.as_str(), "message": reason}));
+        Self { id, custom_id: job.custom_id.as_deref(), response, error }
+    }
+}
+
+/// What was answered as JSON: as it is, where it can be. What is none is a text.
+fn in_one_line(answer: &str) -> Box<RawValue> {
+    let json = if answer.contains('\n') {
+        serde_json::from_str::<Value>(answer).and_then(|value| to_raw_value(&value))
+    } else {
+        RawValue::from_string(answer.to_owned())
+    };
+    json.or_else(|_| to_raw_value(answer)).expect("a text is JSON")
+}
+
+/// Where a client is in such a file.
+struct Reader {
+    gateway: Arc<Gateway>,
+    acting: Acting,
+    path: String,
+    /// Behind this the next piece begins; `None` after the last one.
+    behind: Option<String>,
+}
+
+/// The whole file, wherever its batch is kept.
+pub(super) async fn whole(ctx: &RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+    let mut reader = Reader {
+        gateway: Arc::clone(ctx.gateway),
+        acting: Acting::for_caller(&ctx.caller),
+        path: ctx.head.uri.path().to_owned(),
+        behind: Some(Position::LATEST.to_string()),
+    };
+    let first = match reader.next().await {
+        Some(Ok(first)) if first.status() == StatusCode::OK => first,
+        Some(Ok(refused)) => return endpoints::as_it_was(ctx.shared(), run::stored(refused)),
+        Some(Err(error)) => return Err(refused(lineside_jobs::StoreError::Broken(error))),
+        None => return Err(endpoints::gone()),
+    };
+    let first = reader.frame(Ok(first));
+    let rest = stream::unfold(reader, |mut reader| async move {
+        let piece = reader.next().await?;
+        Some((reader.frame(piece), reader))
+    });
+    let pieces = StreamBody::new(stream::iter([first]).chain(rest)).boxed_unsync();
+    Ok(Answer::new(StatusCode::OK, "application/octet-stream", OutBody::Stream(pieces)))
+}
+
+impl Reader {
+    /// The next piece; `None` at the end.
+    async fn next(&mut self) -> Option<Result<Response<Bytes>, String>> {
+        let behind = self.behind.take()?;
+        let target = format!("{}?cursor={behind}", self.path);
+        let request = Request::builder().uri(target).body(Bytes::new()).ok()?;
+        let piece = replay::send(&self.gateway, &self.acting, request).await;
+        if let Ok(piece) = &piece {
+            let next = piece.headers().get(CURSOR);
+            self.behind = next.and_then(|next| next.to_str().ok()).map(ToOwned::to_owned);
+        }
+        Some(piece)
+    }
+
+    /// The piece on its way to the client. An error breaks the answer off, so that nobody takes a part for the whole.
+    fn frame(&self, piece: Result<Response<Bytes>, String>) -> Result<Frame<Bytes>, BodyError> {
+        let piece = piece?;
+        if piece.status() != StatusCode::OK {
+            return Err(format!("a piece of the answers cannot be read: {}", piece.status()).into());
+        }
+        let piece = piece.into_body();
+        let room = self.gateway.shared.bodies.reserve(piece.len()).map_err(|fault| fault.message)?;
+        let held = Pieces::new(piece, Vec::new()).holding(room).next();
+        Ok(Frame::data(held.unwrap_or_default()))
+    }
+}

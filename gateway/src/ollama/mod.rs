@@ -1,0 +1,88 @@
+//! Ollama's API, for the front ends and programs that people have for it.
+//!
+//! Models are those of the cluster. What changes models there (pull, create, delete) is not served: `lineside models` does it.
+
+mod embeddings;
+mod models;
+mod texts;
+mod written;
+
+use std::borrow::Cow;
+
+use crate::{answer::Answer, auth::Permission, errors::Refusal, request_context::RequestContext};
+
+pub(crate) use embeddings::{Embedding, Embeddings};
+pub(crate) use models::{Models, Show, Version};
+pub(crate) use written::Part;
+
+/// What is asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    Chat,
+    Generate,
+    Embed,
+    /// The same by its first name, for one text.
+    EmbedOne,
+    Tags,
+    /// Models that are loaded.
+    Running,
+    Show,
+    Version,
+}
+
+pub(crate) async fn answer(ctx: &mut RequestContext<'_, '_>, action: Action) -> Result<Answer, Refusal> {
+    // Before the body is looked at, which says for which model.
+    let permission = match action {
+        Action::Chat | Action::Generate | Action::Embed | Action::EmbedOne => Some(Permission::Infer),
+        Action::Show => Some(Permission::Models),
+        Action::Tags | Action::Running | Action::Version => None,
+    };
+    if let Some(permission) = permission {
+        ctx.may(permission, None)?;
+    }
+    match action {
+        Action::Chat => texts::chat(ctx).await,
+        Action::Generate => texts::generate(ctx).await,
+        Action::Embed => embeddings::embed(ctx).await,
+        Action::EmbedOne => embeddings::embed_one(ctx).await,
+        Action::Tags | Action::Running => Ok(models::list(ctx)),
+        Action::Show => models::show(ctx).await,
+        Action::Version => Ok(models::version()),
+    }
+}
+
+/// The model and the version that a name means there: `smollm2`, `smollm2:latest` and `smollm2:2`.
+fn named(name: &str) -> (&str, Option<&str>) {
+    match name.rsplit_once(':') {
+        Some((model, "latest")) => (model, None),
+        Some((model, version)) if version.parse::<u64>().is_ok() => (model, Some(version)),
+        _ => (name, None),
+    }
+}
+
+/// Reads a request.
+///
+/// # Errors
+/// It is none.
+fn read<'a, T: serde::Deserialize<'a>>(body: &'a [u8]) -> Result<T, lineside_wire::Fault> {
+    serde_json::from_slice(body).map_err(|error| {
+        crate::text::or_encoding(body, crate::oip::invalid(format!("the body is no such request: {error}")))
+    })
+}
+
+/// A text that a request need not have.
+type Text<'a> = Option<Cow<'a, str>>;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tag_is_a_version_or_says_nothing() {
+        assert_eq!(named("smollm2"), ("smollm2", None));
+        assert_eq!(named("smollm2:latest"), ("smollm2", None));
+        assert_eq!(named("smollm2:2"), ("smollm2", Some("2")));
+        // No model has such a name: the error shows it as it was sent.
+        assert_eq!(named("smollm2:135m"), ("smollm2:135m", None));
+    }
+}

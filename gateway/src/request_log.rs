@@ -1,0 +1,100 @@
+//! Inferences that are no HTTP requests of their own: messages of a WebSocket or a gRPC stream, entries of a batch, calls
+//! over QUIC. They are among the last requests and in traces like all others.
+
+use http::StatusCode;
+use lineside_wire::Fault;
+use tokio::time::Instant;
+
+use crate::{
+    errors::{self, Refusal, shown_name},
+    explain::Flight,
+    page::recent::Record,
+    shared::Shared,
+    trace::RequestSpan,
+};
+
+/// One inference, from its arrival to its answer. Dropped before its end, it leaves nothing.
+pub(crate) struct LoggedRequest {
+    id: String,
+    route: &'static str,
+    arrived: Instant,
+    model: Option<String>,
+    /// What is known of its tries.
+    pub(crate) flight: Option<Flight>,
+    span: Option<RequestSpan>,
+}
+
+/// What became of a request, in the words of HTTP whatever its protocol.
+pub(crate) struct Ended<'a> {
+    pub(crate) status: u16,
+    pub(crate) code: Option<&'static str>,
+    pub(crate) message: Option<&'a str>,
+}
+
+impl Ended<'_> {
+    pub(crate) const fn well(status: StatusCode) -> Self {
+        Self { status: status.as_u16(), code: None, message: None }
+    }
+}
+
+impl<'a> From<&'a Fault> for Ended<'a> {
+    fn from(fault: &'a Fault) -> Self {
+        let status = errors::status(fault.code).as_u16();
+        Self { status, code: Some(fault.code.name()), message: Some(&fault.message) }
+    }
+}
+
+impl<'a> From<&'a Refusal> for Ended<'a> {
+    fn from(refusal: &'a Refusal) -> Self {
+        let status = refusal.status.as_u16();
+        Self { status, code: Some(refusal.name()), message: Some(refusal.message()) }
+    }
+}
+
+impl LoggedRequest {
+    /// `id` is what its client can find it by.
+    pub(crate) const fn new(id: String, route: &'static str, arrived: Instant) -> Self {
+        Self { id, route, arrived, model: None, flight: None, span: None }
+    }
+
+    /// Its model, as the client wrote it.
+    pub(crate) fn is_for(&mut self, model: &str) {
+        self.model = Some(shown_name(model));
+    }
+
+    /// Takes it into its caller's trace; gives the `traceparent` for what it asks of nodes.
+    pub(crate) fn trace(&mut self, shared: &Shared, mut traceparent: Option<String>) -> Option<String> {
+        self.span = shared.trace_request(&mut traceparent);
+        traceparent
+    }
+
+    /// It is answered.
+    pub(crate) fn end(self, shared: &Shared, ended: &Ended<'_>) {
+        let Self { id, route, arrived, model, flight, span } = self;
+        shared.note(ended.status < 400, span.as_ref(), || {
+            Record::new(shared, (id, route, arrived), model, flight, ended)
+        });
+    }
+
+    /// The same for what ended like this.
+    pub(crate) fn end_as<T>(self, shared: &Shared, outcome: Result<T, &Fault>) {
+        self.end(shared, &outcome.map_or_else(Ended::from, |_| Ended::well(StatusCode::OK)));
+    }
+}
+
+impl Shared {
+    /// Writes down what became of a request, as far as somebody may look for it.
+    pub(crate) fn note(&self, is_good: bool, span: Option<&RequestSpan>, record: impl FnOnce() -> Record) {
+        let is_shown = self.recent.wants(is_good);
+        if !is_shown && span.is_none() {
+            return;
+        }
+        let record = record();
+        if let Some(span) = span {
+            self.traced_request(span, &record);
+        }
+        if is_shown {
+            self.recent.add(record);
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Who is told of jobs, by HTTP and HTTPS, until it has taken it.
+
+use std::{net::SocketAddr, path::Path, sync::Arc};
+
+use lineside_gateway::JobsConfig;
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use rustls::ServerConfig;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpListener,
+    sync::mpsc,
+    task::JoinSet,
+    time::timeout,
+};
+use tokio_rustls::TlsAcceptor;
+
+use crate::{
+    caller::{Caller, Reply},
+    gate::PATIENCE,
+    jobs::Plant,
+};
+
+/// Longest queue of what a receiver was told and nobody has read yet.
+const TOLD_MAX: usize = 100;
+
+/// A program on this machine that is told of jobs.
+struct Receiver {
+    address: SocketAddr,
+    told: mpsc::Receiver<String>,
+    _serving: JoinSet<()>,
+}
+
+impl Receiver {
+    /// One that answers with these statuses in turn, and then with 204.
+    async fn with(statuses: &'static [u16]) -> Self {
+        Self::open(None, Some(statuses)).await
+    }
+
+    async fn open(tls: Option<TlsAcceptor>, statuses: Option<&'static [u16]>) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (tell, told) = mpsc::channel(TOLD_MAX);
+        let mut serving = JoinSet::new();
+        serving.spawn(async move {
+            let mut calls = JoinSet::new();
+            let mut statuses = statuses.map(|statuses| statuses.iter().copied());
+            loop {
+                let (stream, _) = listener.accept().await.unwrap();
+                let status = statuses.as_mut().map(|statuses| statuses.next().unwrap_or(204));
+                let tell = tell.clone();
+                let tls = tls.clone();
+                calls.spawn(async move {
+                    match tls {
+                        // Who does not trust it has hung up.
+                        Some(tls) => match tls.accept(stream).await {
+                            Ok(stream) => answer(stream, status, &tell).await,
+                            Err(error) => tell.send(format!("no TLS: {error}")).await.unwrap(),
+                        },
+                        None => answer(stream, status, &tell).await,
+                    }
+                });
+            }
+        });
+        Self { address, told, _serving: serving }
+    }
+
+    fn listed(&self) -> JobsConfig {
+        JobsConfig { webhook_hosts: vec![self.address.to_string()], ..JobsConfig::default() }
+    }
+
+    /// The next request.
+    async fn told(&mut self) -> String {
+        timeout(PATIENCE, self.told.recv()).await.expect("it is told").unwrap()
+    }
+}
+
+/// Reads a request, tells it, and answers it; without a status, never.
+async fn answer(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    status: Option<u16>,
+    tell: &mpsc::Sender<String>,
+) {
+    let mut request = Vec::new();
+    let whole = |request: &[u8]| {
+        let text = String::from_utf8_lossy(request).into_owned();
+        let (head, body) = text.split_once("\r\n\r\n")?;
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?;
+        (body.len() >= length.parse().ok()?).then_some(text.clone())
+    };
+    while whole(&request).is_none() {
+        assert_ne!(stream.read_buf(&mut request).await.unwrap(), 0);
+    }
+    tell.send(whole(&request).unwrap()).await.unwrap();
+    let Some(status) = status else {
+        // The other side gives up first.
+        let _ = stream.read_u8().await;
+        return tell.send("it has hung up".to_owned()).await.unwrap();
+    };
+    let answer = format!("HTTP/1.1 {status} So\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+    stream.write_all(answer.as_bytes()).await.unwrap();
+    stream.shutdown().await.unwrap();
+}
+
+fn job(webhook: &str) -> Value {
+    json!({"model": "echo", "input": {"x": [[1.0, 2.0]]}, "webhook": webhook, "webhook_events_filter": ["completed"]})
+}
+
+async fn hand_in(caller: &mut Caller, webhook: &str) -> Reply {
+    caller.post("/v1/predictions", job(webhook).to_string()).await
+}
+
+#[tokio::test]
+async fn who_is_listed_is_told_of_a_job_and_nobody_else() {
+    let mut receiver = Receiver::with(&[200, 410]).await;
+    let plant = Plant::with(receiver.listed());
+    let mut caller = plant.gate.caller().await;
+    let refused = hand_in(&mut caller, "http://mes.lan/done").await;
+    assert_eq!(refused.status, 400);
+    assert!(refused.text().contains("jobs.webhook_hosts"), "{}", refused.text());
+
+    let mut both = job(&format!("http://{}/done?line=7", receiver.address));
+    both.as_object_mut().unwrap().remove("webhook_events_filter");
+    let taken = caller.post("/v1/predictions", both.to_string()).await;
+    let id = taken.json()["id"].as_str().unwrap().to_owned();
+    let told = [receiver.told().await, receiver.told().await];
+    assert!(
+        told.iter().all(|request| request.starts_with("POST /done?line=7 HTTP/1.1") && request.contains(&id))
+    );
+    let started = told.iter().find(|request| request.contains(r#"{"type":"prediction.started""#));
+    assert!(started.is_some_and(|told| told.contains(r#""status":"processing""#)), "{told:?}");
+    assert!(told.iter().any(|request| request.contains(r#"{"type":"prediction.completed""#)), "{told:?}");
+    for header in ["webhook-id: msg_", "webhook-timestamp: 1", "webhook-signature: v1,"] {
+        assert!(told.iter().all(|request| request.contains(header)), "{header}");
+    }
+    let secret = caller.get("/v1/webhooks/default/secret").await.json();
+    assert!(secret["key"].as_str().unwrap().starts_with("whsec_"));
+}
+
+#[tokio::test]
+async fn who_cannot_take_it_now_is_told_again_under_the_same_id() {
+    let mut receiver = Receiver::with(&[500]).await;
+    let plant = Plant::with(receiver.listed());
+    let mut caller = plant.gate.caller().await;
+    assert_eq!(hand_in(&mut caller, &format!("http://{}/done", receiver.address)).await.status, 201);
+    let id = |request: &str| {
+        let id = request.lines().find_map(|line| line.strip_prefix("webhook-id: ").map(ToOwned::to_owned));
+        id.unwrap_or_else(|| panic!("no id: {request}"))
+    };
+    let first = id(&receiver.told().await);
+    assert_eq!(id(&receiver.told().await), first);
+}
+
+#[tokio::test]
+async fn a_receiver_that_never_answers_holds_up_nobody_else() {
+    let mut silent = Receiver::open(None, None).await;
+    let mut good = Receiver::with(&[]).await;
+    let hosts = [&silent, &good].map(|receiver| receiver.address.to_string());
+    let plant = Plant::with(JobsConfig { webhook_hosts: hosts.to_vec(), ..JobsConfig::default() });
+    let mut caller = plant.gate.caller().await;
+    for _ in 0..70 {
+        let taken = hand_in(&mut caller, &format!("http://{}/", silent.address)).await;
+        assert_eq!(taken.status, 201, "{}", taken.text());
+    }
+    assert!(silent.told().await.starts_with("POST / "));
+    hand_in(&mut caller, &format!("http://{}/", good.address)).await;
+    assert!(good.told().await.starts_with("POST / "));
+    // All this while the silent one was still waited for.
+    while let Ok(told) = silent.told.try_recv() {
+        assert!(told.starts_with("POST / "), "{told}");
+    }
+}
+
+/// A server's certificate for this machine, by an authority that nobody else knows, whose own is in this file.
+fn certificate(authority: &Path) -> TlsAcceptor {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let key = KeyPair::generate().unwrap();
+    let own = params.self_signed(&key).unwrap();
+    std::fs::write(authority, own.pem()).unwrap();
+    let issuer = Issuer::new(params, key);
+    let key = KeyPair::generate().unwrap();
+    let server = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap().signed_by(&key, &issuer).unwrap();
+    let chain = vec![CertificateDer::from(server.der().to_vec())];
+    let key = PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap();
+    let config = ServerConfig::builder_with_provider(lineside_certs::web_provider());
+    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
+    TlsAcceptor::from(Arc::new(config.with_single_cert(chain, key).unwrap()))
+}
+
+#[tokio::test]
+async fn with_https_only_a_server_is_told_whose_authority_is_trusted() {
+    let home = tempfile::tempdir().unwrap();
+    let authority = home.path().join("plant.pem");
+    let mut receiver = Receiver::open(Some(certificate(&authority)), Some(&[])).await;
+    let url = format!("https://{}/done", receiver.address);
+
+    let plant = Plant::with(JobsConfig { webhook_ca: Some(authority), ..receiver.listed() });
+    assert_eq!(hand_in(&mut plant.gate.caller().await, &url).await.status, 201);
+    let told = receiver.told().await;
+    assert!(told.starts_with("POST /done ") && told.contains("prediction.completed"), "{told}");
+
+    let other = home.path().join("other.pem");
+    certificate(&other);
+    let plant = Plant::with(JobsConfig { webhook_ca: Some(other), ..receiver.listed() });
+    assert_eq!(hand_in(&mut plant.gate.caller().await, &url).await.status, 201);
+    let told = receiver.told().await;
+    assert!(told.starts_with("no TLS"), "{told}");
+}

@@ -1,0 +1,245 @@
+//! Servers that really run.
+
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use async_nats::{ConnectErrorKind, ConnectOptions, jetstream};
+use lineside_install::InstallFailure;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::JoinSet,
+    time::timeout,
+};
+
+use super::{ServerConfig, ServerPorts, ServerProgramError, find_server_program, run_server, settings::USER};
+
+/// Set for the process that [`a_server_ends_with_its_member`] kills: the directory of its server.
+const MEMBER: &str = "LINESIDE_TEST_SERVER_DIRECTORY";
+
+/// Longer than anything here takes, on a busy machine, too.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Odd on purpose: it goes into the settings file and into addresses.
+const SECRET: &str = "a \"b\" }\n#é$x";
+
+/// A member with a server, or with none.
+struct Member {
+    program: PathBuf,
+    home: tempfile::TempDir,
+    tasks: JoinSet<()>,
+}
+
+impl Member {
+    /// `None` where there is no program and none can be fetched. Under continuous integration that is a failure.
+    fn new() -> Option<Self> {
+        let program = match find_server_program(None) {
+            Ok(program) => program,
+            Err(error) if !is_ci() && needs_what_is_missing(&error) => {
+                println!("not run: {error}: {}", error.why());
+                return None;
+            }
+            Err(error) => panic!("{error}\n  why: {}\n  fix: {}", error.why(), error.remedy()),
+        };
+        Some(Self { program, home: tempfile::tempdir().unwrap(), tasks: JoinSet::new() })
+    }
+
+    fn directory(&self) -> PathBuf {
+        self.home.path().join("engine")
+    }
+
+    fn run(&mut self) -> watch::Receiver<Result<ServerPorts, String>> {
+        let (state, watched) = watch::channel(Err("it is starting".to_owned()));
+        self.tasks.spawn(run_server(config(self.program.clone(), self.directory()), state));
+        watched
+    }
+
+    /// The process id of its server, which is in the name of the file with its ports.
+    fn pid(&self) -> Pid {
+        let names = fs::read_dir(self.directory()).unwrap().map(|entry| entry.unwrap().file_name());
+        let name = names.filter_map(|name| name.into_string().ok()).find(|name| name.ends_with(".ports"));
+        let name = name.unwrap();
+        let (_, pid) = name.trim_end_matches(".ports").rsplit_once('_').unwrap();
+        Pid::from_raw(pid.parse().unwrap()).unwrap()
+    }
+}
+
+fn is_ci() -> bool {
+    std::env::var_os("CI").is_some_and(|value| !value.is_empty())
+}
+
+/// What a developer's machine may lack. A wrong file, a full disk or a broken pip is a failure everywhere.
+fn needs_what_is_missing(error: &ServerProgramError) -> bool {
+    let ServerProgramError::Install(error) = error else { return false };
+    matches!(
+        error.failure,
+        InstallFailure::Offline { .. }
+            | InstallFailure::NoPlatform(_)
+            | InstallFailure::NoPython
+            | InstallFailure::NoPip { .. }
+    )
+}
+
+fn config(program: PathBuf, directory: PathBuf) -> ServerConfig {
+    ServerConfig { program, directory, number: 1, routes: Vec::new(), secret: SECRET.to_owned() }
+}
+
+async fn ports(state: &mut watch::Receiver<Result<ServerPorts, String>>) -> ServerPorts {
+    let serves = timeout(PATIENCE, state.wait_for(Result::is_ok)).await;
+    serves.expect("it serves in time").unwrap().clone().unwrap()
+}
+
+async fn connect(ports: ServerPorts, secret: &str) -> Result<async_nats::Client, async_nats::ConnectError> {
+    let options = ConnectOptions::with_user_and_password(USER.to_owned(), secret.to_owned());
+    options.connect(format!("127.0.0.1:{}", ports.clients)).await
+}
+
+/// Waits until no server uses the directory.
+async fn is_free(directory: &Path) {
+    let lock = File::open(directory.join("server.lock")).unwrap();
+    let free = async {
+        while lock.try_lock().is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(PATIENCE, free).await.expect("the server ends in time");
+}
+
+#[tokio::test]
+async fn a_server_takes_who_knows_the_secret_and_nobody_else() {
+    let Some(mut member) = Member::new() else { return };
+    let mut state = member.run();
+    let ports = ports(&mut state).await;
+    let client = connect(ports, SECRET).await.unwrap();
+    jetstream::new(client).query_account().await.expect("it stores");
+    let refused = connect(ports, "guessed").await.unwrap_err();
+    assert_eq!(refused.kind(), ConnectErrorKind::AuthorizationViolation);
+    let settings = member.directory().join("server.conf");
+    lineside_disk::check_secret(&settings).expect("only its owner can read the secret");
+}
+
+/// A port that leads to the routes of a server, once it has said on which port they are.
+async fn forward(tasks: &mut JoinSet<()>, mut to: watch::Receiver<Result<ServerPorts, String>>) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tasks.spawn(async move {
+        let mut connections = JoinSet::new();
+        while let Ok((mut near, _)) = listener.accept().await {
+            let Ok(ports) = to.borrow_and_update().clone() else { continue };
+            connections.spawn(async move {
+                let mut far = TcpStream::connect(("127.0.0.1", ports.routes)).await?;
+                tokio::io::copy_bidirectional(&mut near, &mut far).await
+            });
+        }
+    });
+    port
+}
+
+#[tokio::test]
+async fn three_servers_that_reach_each_other_by_forwarded_ports_keep_three_copies() {
+    let Some(mut member) = Member::new() else { return };
+    let (states, mut watched): (Vec<_>, Vec<_>) =
+        (0..3).map(|_| watch::channel(Err("it is starting".to_owned()))).unzip();
+    for (number, state) in (1..).zip(states) {
+        let mut routes = Vec::new();
+        for other in (1..=3).filter(|other| *other != number) {
+            routes.push(forward(&mut member.tasks, watched[other - 1].clone()).await);
+        }
+        let directory = member.home.path().join(number.to_string());
+        let config = ServerConfig { number, routes, ..config(member.program.clone(), directory) };
+        member.tasks.spawn(run_server(config, state));
+    }
+    let client = connect(ports(&mut watched[1]).await, SECRET).await.unwrap();
+    let jetstream = jetstream::new(client);
+    let stream = || jetstream::stream::Config { name: "jobs".into(), num_replicas: 3, ..Default::default() };
+    let stored = async {
+        // Refused until the three have found each other.
+        while jetstream.get_or_create_stream(stream()).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        jetstream.publish("jobs", "one".into()).await.unwrap().await
+    };
+    timeout(PATIENCE, stored).await.expect("they store in time").unwrap();
+}
+
+#[tokio::test]
+async fn a_server_that_is_killed_is_started_again() {
+    let Some(mut member) = Member::new() else { return };
+    let mut state = member.run();
+    ports(&mut state).await;
+    let killed = member.pid();
+    kill_process(killed, Signal::KILL).unwrap();
+    let why = timeout(PATIENCE, state.wait_for(Result::is_err)).await.unwrap().unwrap().clone().unwrap_err();
+    assert!(why.starts_with("nats-server ended (signal: 9"), "{why}");
+    connect(ports(&mut state).await, SECRET).await.unwrap();
+    assert_ne!(member.pid(), killed);
+}
+
+#[tokio::test]
+async fn a_server_ends_when_nobody_watches_it_or_when_it_is_dropped() {
+    let Some(mut member) = Member::new() else { return };
+    let mut state = member.run();
+    ports(&mut state).await;
+    drop(state);
+    timeout(PATIENCE, member.tasks.join_next()).await.expect("it returns in time");
+    is_free(&member.directory()).await;
+
+    // The next one in the same directory waits for the one before.
+    let mut state = member.run();
+    ports(&mut state).await;
+    member.tasks.abort_all();
+    let mut next = member.run();
+    ports(&mut next).await;
+    member.tasks.shutdown().await;
+    is_free(&member.directory()).await;
+}
+
+#[tokio::test]
+async fn a_server_that_cannot_start_says_why() {
+    let Some(mut member) = Member::new() else { return };
+    fs::create_dir(member.directory()).unwrap();
+    fs::write(member.directory().join("jetstream"), "no directory").unwrap();
+    let mut state = member.run();
+    let ended = state.wait_for(|state| matches!(state, Err(why) if why.contains("ended")));
+    let why = timeout(PATIENCE, ended).await.unwrap().unwrap().clone().unwrap_err();
+    assert!(why.contains("exit status: 1") && why.to_lowercase().contains("jetstream"), "{why}");
+}
+
+/// Not a test of its own: the member that the next one kills.
+#[tokio::test]
+async fn a_member_with_a_server() {
+    let Some(directory) = std::env::var_os(MEMBER) else { return };
+    let (state, _watched) = watch::channel(Err(String::new()));
+    let program = find_server_program(None).unwrap();
+    run_server(config(program, directory.into()), state).await;
+}
+
+#[tokio::test]
+async fn a_server_ends_with_its_member() {
+    let Some(member) = Member::new() else { return };
+    let mut process = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", "server::tests::a_member_with_a_server"])
+        .env(MEMBER, member.directory())
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
+    let has_ports = || {
+        let files = fs::read_dir(member.directory()).into_iter().flatten();
+        files.filter_map(Result::ok).any(|file| file.path().extension().is_some_and(|is| is == "ports"))
+    };
+    let serves = async {
+        while !has_ports() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let serves = timeout(PATIENCE, serves).await;
+    process.kill().unwrap();
+    process.wait().unwrap();
+    serves.expect("it serves in time");
+    is_free(&member.directory()).await;
+}

@@ -1,0 +1,181 @@
+//! Looks again whenever something has changed, tells the others, and has one version after another fetched.
+
+use std::{io, sync::Arc, thread, time::Duration};
+
+use arc_swap::ArcSwapOption;
+use lineside_client::{Roster, Standing};
+use lineside_discovery::Discovery;
+use lineside_disk::FileWorker;
+use lineside_mesh::Mesh;
+use lineside_node::{Node, yield_to_the_network};
+use lineside_wire::{MemberRow, SharedModels};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::{Instant, sleep},
+};
+
+use super::{
+    Catalog, PieceServer,
+    catalog::{Decision, Situation},
+    fetcher::Fetcher,
+    fetches::Fetches,
+    server::Request,
+};
+use crate::cluster::{local_member::LocalMember, state::ClusterState};
+
+/// How often it is looked without a reason: files that do not serve are changed without a word.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+/// Shortest time between two looks: members that start tell something new many times a second.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// How long no member may have been missing before a copy is given up that others have: in a partition copies grow, and
+/// never shrink.
+const SETTLED_AFTER: Duration = Duration::from_secs(600);
+
+/// What a person has to look after, where models are copied.
+pub(crate) type SharingProblem = Arc<ArcSwapOption<String>>;
+
+/// What sharing needs of the member.
+pub(crate) struct ModelSharing {
+    pub(crate) local: Arc<LocalMember>,
+    pub(crate) discovery: Discovery,
+    pub(crate) cluster_state: Arc<ClusterState>,
+    pub(crate) node: Node,
+    pub(crate) mesh: Mesh,
+    pub(crate) server: Arc<PieceServer>,
+    /// What people want of it.
+    pub(crate) requests: mpsc::Receiver<Request>,
+    pub(crate) catalog: Catalog,
+    pub(crate) problem: SharingProblem,
+}
+
+impl ModelSharing {
+    /// Shares models until it is aborted.
+    pub(crate) async fn run(self) -> &'static str {
+        let Self { local, discovery, cluster_state, node, mesh, server, mut requests, mut catalog, problem } =
+            self;
+        let mut members = cluster_state.changed();
+        let mut models = node.changed();
+        let mut fetches = Fetches::new(Fetcher {
+            own: local.state().node,
+            mesh,
+            store: catalog.store.clone(),
+            server: Arc::clone(&server),
+            files: FileWorker::default(),
+        });
+        let mut arrived = None;
+        let mut asked = Vec::new();
+        // Whoever has just started does not know who is missing.
+        let mut missing_at = Instant::now();
+        loop {
+            members.borrow_and_update();
+            models.borrow_and_update();
+            let roster = cluster_state.roster();
+            if roster.rows().iter().any(is_missing) {
+                missing_at = Instant::now();
+            }
+            let situation = Situation {
+                roster: Arc::clone(&roster),
+                files: node.version_files(),
+                models: node.models(),
+                usage: (node.usage(), node.load().slots),
+                now: Instant::now(),
+                arrived: arrived.take(),
+                requests: std::mem::take(&mut asked),
+                server: Arc::clone(&server),
+                is_settled: missing_at + SETTLED_AFTER <= Instant::now(),
+            };
+            let decided = on_thread(move || {
+                let decision = catalog.decide(situation);
+                (catalog, decision)
+            });
+            let (returned, decision) = match decided.await {
+                Ok(decided) => decided,
+                Err(error) => {
+                    tracing::error!(%error, "models are no longer shared, until this member is started again");
+                    problem
+                        .store(Some(Arc::new(format!("models are no longer shared ({error}); see the log"))));
+                    // What is loaded serves on, which is worth more than a member that ends.
+                    return std::future::pending().await;
+                }
+            };
+            catalog = returned;
+            let Decision { mut shared, cluster, sources, fetch, problem: trouble, is_unfinished, waiting } =
+                decision;
+            asked.extend(waiting);
+            server.set_sources(sources);
+            node.set_cluster_models(cluster);
+            fetches.follow(&fetch, &roster);
+            fetches.tell_partial(&mut shared);
+            problem.store(trouble.or(fetches.problem()).map(Arc::new));
+            if let Some(state) = local.change(|state| state.shared = Some(Box::new(shared))) {
+                discovery.own(state);
+            }
+            if is_unfinished {
+                // Many files take minutes, and people wait for seconds.
+                while let Ok(request) = requests.try_recv() {
+                    asked.push(request);
+                }
+                continue;
+            }
+            let wait = fetches.wait().min(LOOK_EVERY);
+            tokio::select! {
+                Some(request) = requests.recv() => {
+                    asked.push(request);
+                    continue;
+                }
+                () = news(&mut members, &cluster_state, &roster) => {}
+                changed = models.changed() => if changed.is_err() { return "the node" },
+                fetched = fetches.ended() => {
+                    arrived = fetched;
+                    if arrived.is_some() {
+                        continue;
+                    }
+                }
+                () = sleep(wait) => {}
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Waits until the members say something else of their models than in this roster. Most of what changes is their load.
+async fn news(members: &mut watch::Receiver<()>, cluster_state: &ClusterState, before: &Roster) {
+    loop {
+        // The sender is in the state, which is here.
+        drop(members.changed().await);
+        let roster = cluster_state.roster();
+        let (rows, known) = (roster.rows(), before.rows());
+        let says_the_same = |(now, then): (&MemberRow, &MemberRow)| {
+            now.node == then.node
+                && now.state == then.state
+                && now.address == then.address
+                && shared_of(now) == shared_of(then)
+        };
+        if rows.len() != known.len() || !rows.iter().zip(known).all(says_the_same) {
+            return;
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+fn shared_of(row: &MemberRow) -> Option<(bool, Option<&SharedModels>)> {
+    row.member.as_ref().map(|member| (member.draining, member.shared.as_deref()))
+}
+
+/// Whether a member is not there, and did not say that it leaves.
+fn is_missing(row: &MemberRow) -> bool {
+    matches!(row.state.parse(), Ok(Standing::Suspect | Standing::Down))
+}
+
+/// Runs work that blocks, for as long as it takes, beside the network's thread, which goes first.
+pub(crate) async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    let (done, result) = oneshot::channel();
+    let body = move || {
+        yield_to_the_network();
+        drop(done.send(work()));
+    };
+    thread::Builder::new().name("lineside-models".to_owned()).spawn(body)?;
+    result.await.map_err(|_| io::Error::other("a defect"))
+}

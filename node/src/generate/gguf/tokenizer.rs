@@ -1,0 +1,260 @@
+//! The tokenizer in a GGUF file, as the library for tokenizers reads it.
+//!
+//! A file has a vocabulary, and the names of what is done with it. A way to cut texts into words is served when its tokens were
+//! compared with those of llama.cpp (`tests/real`); others are refused by name.
+
+use std::collections::{BTreeMap, HashMap};
+
+use serde_json::{Value, json};
+
+use super::{GgufError, header::Metadata};
+
+/// What words are, for the vocabularies that came with Llama 3 and with Qwen 2. They differ in how many digits go together.
+const WORDS: &str = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|DIGITS| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
+
+/// Tokens that end an answer wherever they are in a vocabulary: files name one or two of them.
+const ENDS: [&str; 8] = [
+    "<|eot_id|>",
+    "<|eom_id|>",
+    "<|im_end|>",
+    "<|end|>",
+    "<|endoftext|>",
+    "<|end_of_text|>",
+    "<end_of_turn>",
+    "<EOT>",
+];
+
+/// Most ways in which two tokens are joined to one. The vocabulary of Gemma, with 262,000 tokens, has some 600,000.
+const MERGES_MAX: usize = 1 << 21;
+
+/// What kind a token is, by its number in the file.
+const CONTROL: f64 = 3.0;
+const USER_DEFINED: f64 = 4.0;
+
+/// What stands for a space in vocabularies of SentencePiece.
+const SPACE: char = '▁';
+
+/// The files with which the rest of a folder tells texts from tokens.
+#[derive(Debug)]
+pub(super) struct TokenizerFiles {
+    /// `tokenizer.json`
+    pub(super) tokenizer: Value,
+    /// `tokenizer_config.json`
+    pub(super) config: Value,
+    pub(super) end_tokens: Vec<usize>,
+}
+
+/// # Errors
+/// The tokenizer is missing, of a kind that is not served, or damaged.
+pub(super) fn files(metadata: &Metadata, vocabulary: u64) -> Result<TokenizerFiles, GgufError> {
+    let tokens = metadata.texts("tokenizer.ggml.tokens")?;
+    if tokens.is_empty() || tokens.len() as u64 > vocabulary {
+        return Err(GgufError::Damaged(format!(
+            "it has {} tokens, and numbers for {vocabulary}",
+            tokens.len()
+        )));
+    }
+    let kinds = metadata.numbers("tokenizer.ggml.token_type")?;
+    let file = File { metadata, tokens, kinds };
+    let pipeline = match metadata.word("tokenizer.ggml.model")?.unwrap_or_default() {
+        "gpt2" => file.of_bytes()?,
+        "llama" => file.of_pieces()?,
+        other => {
+            return Err(GgufError::Unsupported(format!(
+                "its tokenizer is of the kind {other:?}, which is not supported"
+            )));
+        }
+    };
+    let mut end_tokens: Vec<usize> = ["eos", "eot", "eom"]
+        .into_iter()
+        .filter_map(|name| file.special(name).transpose())
+        .collect::<Result<_, _>>()?;
+    let ends = tokens.iter().enumerate().filter(|(_, token)| ENDS.contains(&token.as_str()));
+    end_tokens.extend(ends.map(|(id, _)| id));
+    end_tokens.sort_unstable();
+    end_tokens.dedup();
+    let text = |name| Ok::<_, GgufError>(file.special(name)?.map(|id| tokens[id].as_str()));
+    let mut template = metadata.text("tokenizer.chat_template")?.map(str::to_owned);
+    // llama.cpp puts the mark before a conversation, whether its template has it or not.
+    if let (Some(template), Some(mark)) = (&mut template, file.first_mark(&pipeline)?)
+        && !template.contains("bos_token")
+        && !template.contains(&tokens[mark])
+    {
+        template.insert_str(0, "{{ bos_token }}");
+    }
+    let config = json!({
+        "bos_token": text("bos")?,
+        "eos_token": text("eos")?,
+        "pad_token": text("padding")?,
+        "unk_token": text("unknown")?,
+        "chat_template": template,
+    });
+    Ok(TokenizerFiles { tokenizer: file.tokenizer(&pipeline)?, config, end_tokens })
+}
+
+/// How texts become tokens, and tokens texts.
+struct Pipeline {
+    normalizer: Value,
+    pre_tokenizer: Value,
+    decoder: Value,
+    merges: Vec<(String, String)>,
+    /// A word that is a token is that token, whatever its parts would become.
+    ignores_merges: bool,
+    /// Letters that are no tokens are written as bytes.
+    has_byte_fallback: bool,
+    adds_bos: bool,
+}
+
+struct File<'a> {
+    metadata: &'a Metadata,
+    tokens: &'a [String],
+    kinds: &'a [f64],
+}
+
+impl File<'_> {
+    /// Words, whose bytes are joined in the order of the file's list.
+    fn of_bytes(&self) -> Result<Pipeline, GgufError> {
+        let name = self.metadata.word("tokenizer.ggml.pre")?.unwrap_or("default");
+        let bytes = |is_cut: bool| json!({"type": "ByteLevel", "add_prefix_space": false, "trim_offsets": true, "use_regex": is_cut});
+        let words = |digits: &str| {
+            let pattern = json!({"Regex": WORDS.replace("DIGITS", digits)});
+            json!({"type": "Split", "pattern": pattern, "behavior": "Isolated", "invert": false})
+        };
+        let digits = json!({"type": "Digits", "individual_digits": true});
+        let steps = match name {
+            "llama-bpe" | "llama3" | "llama-v3" => vec![words(r"\p{N}{1,3}"), bytes(false)],
+            "qwen2" | "deepseek-r1-qwen" => vec![words(r"\p{N}"), bytes(false)],
+            "smollm" => vec![digits, bytes(true)],
+            "gpt-2" => vec![bytes(true)],
+            other => {
+                return Err(GgufError::Unsupported(format!(
+                    "its texts are cut into words in the way {other:?}, which is not supported"
+                )));
+            }
+        };
+        let merges = self.metadata.texts("tokenizer.ggml.merges")?.iter().map(|merge| {
+            let parts = merge.split_once(' ').ok_or_else(|| damaged("one of its merges"))?;
+            Ok((parts.0.to_owned(), parts.1.to_owned()))
+        });
+        let is_llama = name.starts_with("llama");
+        Ok(Pipeline {
+            normalizer: Value::Null,
+            pre_tokenizer: json!({"type": "Sequence", "pretokenizers": steps}),
+            decoder: bytes(true),
+            merges: merges.collect::<Result<_, GgufError>>()?,
+            ignores_merges: is_llama,
+            has_byte_fallback: false,
+            adds_bos: is_llama,
+        })
+    }
+
+    /// Whole texts, whose letters are joined to the token with the highest score first.
+    fn of_pieces(&self) -> Result<Pipeline, GgufError> {
+        let scores = self.metadata.numbers("tokenizer.ggml.scores")?;
+        if scores.len() != self.tokens.len() {
+            return Err(damaged(&format!("its {} scores for {} tokens", scores.len(), self.tokens.len())));
+        }
+        let ids: HashMap<&str, usize> = self.tokens.iter().map(String::as_str).zip(0..).collect();
+        let mut merges = Vec::new();
+        for (token, score) in self.tokens.iter().zip(scores) {
+            for (at, _) in token.char_indices().skip(1).take(PIECE_LETTERS_MAX) {
+                let (left, right) = token.split_at(at);
+                if let (Some(left_id), Some(right_id)) = (ids.get(left), ids.get(right)) {
+                    merges.push((*score, (*left_id, *right_id), (left, right)));
+                }
+            }
+            if MERGES_MAX < merges.len() {
+                return Err(damaged(&format!("a vocabulary with more than {MERGES_MAX} merges")));
+            }
+        }
+        merges.sort_by(|(score, ids, _), (other, others, _)| other.total_cmp(score).then(ids.cmp(others)));
+        let has_prefix = self.metadata.flag("tokenizer.ggml.add_space_prefix")?.unwrap_or(true);
+        let mut normalizers = Vec::new();
+        let mut decoders = vec![
+            json!({"type": "Replace", "pattern": {"String": SPACE}, "content": " "}),
+            json!({"type": "ByteFallback"}),
+            json!({"type": "Fuse"}),
+        ];
+        if has_prefix {
+            normalizers.push(json!({"type": "Prepend", "prepend": SPACE}));
+            decoders.push(json!({"type": "Strip", "content": " ", "start": 1, "stop": 0}));
+        }
+        normalizers.push(json!({"type": "Replace", "pattern": {"String": " "}, "content": SPACE}));
+        Ok(Pipeline {
+            normalizer: json!({"type": "Sequence", "normalizers": normalizers}),
+            pre_tokenizer: Value::Null,
+            decoder: json!({"type": "Sequence", "decoders": decoders}),
+            merges: merges
+                .into_iter()
+                .map(|(_, _, (left, right))| (left.to_owned(), right.to_owned()))
+                .collect(),
+            ignores_merges: false,
+            has_byte_fallback: true,
+            adds_bos: true,
+        })
+    }
+
+    fn tokenizer(&self, pipeline: &Pipeline) -> Result<Value, GgufError> {
+        let marks = self.tokens.iter().enumerate().filter_map(|(id, token)| {
+            let kind = *self.kinds.get(id)?;
+            let is_mark = !token.is_empty() && (kind == CONTROL || kind == USER_DEFINED);
+            is_mark.then(|| {
+                json!({"id": id, "content": token, "single_word": false, "lstrip": false, "rstrip": false,
+                    "normalized": false, "special": kind == CONTROL})
+            })
+        });
+        let post_processor = self.first_mark(pipeline)?.map(|id| {
+            let token = &self.tokens[id];
+            let mark = json!({"SpecialToken": {"id": token, "type_id": 0}});
+            let text = |name: &str| json!({"Sequence": {"id": name, "type_id": 0}});
+            let known: BTreeMap<_, _> =
+                [(token, json!({"id": token, "ids": [id], "tokens": [token]}))].into_iter().collect();
+            json!({"type": "TemplateProcessing", "single": [mark, text("A")], "pair": [mark, text("A"), text("B")],
+                "special_tokens": known})
+        });
+        let vocabulary: BTreeMap<&str, usize> = self.tokens.iter().map(String::as_str).zip(0..).collect();
+        Ok(json!({
+            "version": "1.0",
+            "truncation": null,
+            "padding": null,
+            "added_tokens": marks.collect::<Vec<_>>(),
+            "normalizer": pipeline.normalizer,
+            "pre_tokenizer": pipeline.pre_tokenizer,
+            "post_processor": post_processor,
+            "decoder": pipeline.decoder,
+            "model": {
+                "type": "BPE",
+                "dropout": null,
+                "unk_token": null,
+                "continuing_subword_prefix": null,
+                "end_of_word_suffix": null,
+                "fuse_unk": false,
+                "byte_fallback": pipeline.has_byte_fallback,
+                "ignore_merges": pipeline.ignores_merges,
+                "vocab": vocabulary,
+                "merges": pipeline.merges,
+            },
+        }))
+    }
+
+    /// The token before every text, where the model wants one.
+    fn first_mark(&self, pipeline: &Pipeline) -> Result<Option<usize>, GgufError> {
+        let begins = self.metadata.flag("tokenizer.ggml.add_bos_token")?.unwrap_or(pipeline.adds_bos);
+        Ok(self.special("bos")?.filter(|_| begins))
+    }
+
+    /// The token that the file names for a purpose.
+    fn special(&self, name: &str) -> Result<Option<usize>, GgufError> {
+        let key = format!("tokenizer.ggml.{name}_token_id");
+        // Some files say "none" by the largest number there is.
+        let id = self.metadata.number(&key)?.and_then(|id| usize::try_from(id).ok());
+        Ok(id.filter(|id| *id < self.tokens.len()))
+    }
+}
+
+/// Most letters of a token that is joined of two: longer ones are marks.
+const PIECE_LETTERS_MAX: usize = 64;
+
+fn damaged(what: &str) -> GgufError {
+    GgufError::Damaged(format!("{what} cannot be used"))
+}

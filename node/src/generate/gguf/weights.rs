@@ -1,0 +1,213 @@
+//! Writes the constants of a graph: out of the file's blocks into those that ONNX Runtime computes with.
+//!
+//! | in the file | in the graph |
+//! |---|---|
+//! | `F32`, `F16`, `BF16` | the same numbers, in 32 bits |
+//! | `Q4_0`, `Q8_0` | the same whole numbers and scales |
+//! | all others | whole numbers of 8 bits, with a scale for every 32 |
+//!
+//! Some rows at a time: a model is larger than the memory that may be taken for this.
+
+use std::{fs::File, io, os::unix::fs::FileExt as _};
+
+use super::{
+    blocks::BlockFormat,
+    graph::{BLOCK, Piece, RotaryFrequencies},
+    header::Tensor,
+};
+
+/// Bytes of a tensor that are read at once: at least a row.
+const CHUNK_BYTES: u64 = 1 << 20;
+
+/// Positions whose rotation is written at once.
+const POSITIONS: usize = 1024;
+
+/// What stands for zero in numbers of 8 and of 4 bits.
+const MIDDLE_8: u8 = 128;
+const MIDDLE_4: u8 = 8;
+
+/// Writes one piece of the constants, out of the GGUF file.
+pub(super) fn write(piece: &Piece, from: &File, to: &File) -> io::Result<()> {
+    match piece {
+        Piece::Floats { tensor, offset } => {
+            let mut at = *offset;
+            let mut values = Vec::new();
+            read(tensor, from, |rows| {
+                values.clear();
+                tensor.format.read(rows, &mut values);
+                at = write_floats(to, &values, at)?;
+                Ok(())
+            })
+        }
+        Piece::Blocks { tensor, bits, offset, scales } => {
+            let (mut at, mut scales_at) = (*offset, *scales);
+            let mut blocks = Blocks::default();
+            read(tensor, from, |rows| {
+                blocks.fill(tensor.format, *bits, rows);
+                to.write_all_at(&blocks.numbers, at)?;
+                at += blocks.numbers.len() as u64;
+                scales_at = write_floats(to, &blocks.scales, scales_at)?;
+                Ok(())
+            })
+        }
+        Piece::RotaryTables { positions, frequencies, cosines, sines } => {
+            let steps = frequencies.steps(from)?;
+            let (mut cosines, mut sines) = (*cosines, *sines);
+            for first in (0..*positions).step_by(POSITIONS) {
+                let rows = first..(first + POSITIONS as u64).min(*positions);
+                let table = |function: fn(f64) -> f64| -> Vec<f32> {
+                    let angles = rows.clone().flat_map(|row| steps.iter().map(move |step| row as f64 * step));
+                    angles.map(|angle| function(angle) as f32).collect()
+                };
+                cosines = write_floats(to, &table(f64::cos), cosines)?;
+                sines = write_floats(to, &table(f64::sin), sines)?;
+            }
+            Ok(())
+        }
+    }
+}
+
+/// Hands over a tensor's bytes, some whole rows at a time.
+fn read(tensor: &Tensor, from: &File, mut take: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+    let row_bytes = tensor.row_bytes();
+    let rows_max = (CHUNK_BYTES / row_bytes.max(1)).max(1);
+    let mut bytes = Vec::new();
+    let mut row = 0;
+    while row < tensor.rows {
+        let rows = rows_max.min(tensor.rows - row);
+        bytes.resize((rows * row_bytes) as usize, 0);
+        from.read_exact_at(&mut bytes, tensor.offset + row * row_bytes)?;
+        take(&bytes)?;
+        row += rows;
+    }
+    Ok(())
+}
+
+/// Gives where the next ones go.
+fn write_floats(to: &File, values: &[f32], at: u64) -> io::Result<u64> {
+    let bytes: Vec<u8> = values.iter().flat_map(|value| value.to_le_bytes()).collect();
+    to.write_all_at(&bytes, at)?;
+    Ok(at + bytes.len() as u64)
+}
+
+impl RotaryFrequencies {
+    /// By what angle each pair is turned from one position to the next.
+    fn steps(&self, from: &File) -> io::Result<Vec<f64>> {
+        let mut factors = Vec::new();
+        if let Some(tensor) = &self.factors {
+            read(tensor, from, |bytes| {
+                tensor.format.read(bytes, &mut factors);
+                Ok(())
+            })?;
+        }
+        let factor = |pair: u64| factors.get(pair as usize).map_or(1.0, |factor| f64::from(*factor));
+        let step = |pair: u64| {
+            let power = pair as f64 / self.pairs as f64;
+            self.base.powf(-power) / self.scaling / factor(pair)
+        };
+        Ok((0..self.pairs).map(step).collect())
+    }
+}
+
+/// Whole numbers in blocks of [`BLOCK`], as `MatMulNBits` has them.
+#[derive(Debug, Default)]
+struct Blocks {
+    numbers: Vec<u8>,
+    scales: Vec<f32>,
+    values: Vec<f32>,
+}
+
+impl Blocks {
+    fn fill(&mut self, format: BlockFormat, bits: u64, bytes: &[u8]) {
+        self.numbers.clear();
+        self.scales.clear();
+        let blocks = bytes.chunks_exact(format.bytes() as usize);
+        match (format, bits) {
+            (BlockFormat::Q4_0, 4) => blocks.for_each(|block| {
+                self.scales.push(scale(block));
+                // The file has the first and the second half of a block beside each other, the graph neighbours.
+                let half = |bytes: &[u8], shift: u8| -> [u8; 8] {
+                    std::array::from_fn(|at| {
+                        bytes[2 * at] >> shift & 15 | (bytes[2 * at + 1] >> shift & 15) << 4
+                    })
+                };
+                self.numbers.extend(half(&block[2..], 0));
+                self.numbers.extend(half(&block[2..], 4));
+            }),
+            (BlockFormat::Q4_0, _) => blocks.for_each(|block| {
+                self.scales.push(scale(block));
+                self.numbers.extend(block[2..].iter().map(|byte| (byte & 15) + MIDDLE_8 - MIDDLE_4));
+                self.numbers.extend(block[2..].iter().map(|byte| (byte >> 4) + MIDDLE_8 - MIDDLE_4));
+            }),
+            (BlockFormat::Q8_0, _) => blocks.for_each(|block| {
+                self.scales.push(scale(block));
+                self.numbers.extend(block[2..].iter().map(|byte| byte.wrapping_add(MIDDLE_8)));
+            }),
+            _ => {
+                self.values.clear();
+                format.read(bytes, &mut self.values);
+                for values in self.values.chunks_exact(BLOCK as usize) {
+                    let largest = values.iter().fold(0_f32, |largest, value| largest.max(value.abs()));
+                    let scale = largest / 127.0;
+                    let inverse = if scale > 0.0 { scale.recip() } else { 0.0 };
+                    self.scales.push(scale);
+                    let whole = values.iter().map(|value| (value * inverse).round() as i8);
+                    self.numbers.extend(whole.map(|value| value.cast_unsigned().wrapping_add(MIDDLE_8)));
+                }
+            }
+        }
+    }
+}
+
+fn scale(block: &[u8]) -> f32 {
+    half::f16::from_le_bytes([block[0], block[1]]).to_f32()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What `MatMulNBits` makes of the blocks.
+    fn values(blocks: &Blocks, bits: u64) -> Vec<f32> {
+        let scaled = |(number, at): (u8, usize)| {
+            let middle = if bits == 4 { MIDDLE_4 } else { MIDDLE_8 };
+            (f32::from(number) - f32::from(middle)) * blocks.scales[at / BLOCK as usize]
+        };
+        let numbers: Vec<u8> = match bits {
+            4 => blocks.numbers.iter().flat_map(|byte| [byte & 15, byte >> 4]).collect(),
+            _ => blocks.numbers.clone(),
+        };
+        numbers.into_iter().zip(0..).map(scaled).collect()
+    }
+
+    #[test]
+    fn numbers_with_one_scale_stay_what_they_are_and_others_are_near() {
+        for (format, bits, error) in [
+            (BlockFormat::Q4_0, 4, 0.0),
+            (BlockFormat::Q4_0, 8, 0.0),
+            (BlockFormat::Q8_0, 8, 0.0),
+            (BlockFormat::Q4_1, 8, 0.5 / 127.0),
+            (BlockFormat::Q6K, 8, 0.5 / 127.0),
+        ] {
+            let mut bytes: Vec<u8> = (0..2 * format.bytes()).map(|at| (at * 29 + 5) as u8).collect();
+            for block in bytes.chunks_exact_mut(format.bytes() as usize) {
+                let scale = if format == BlockFormat::Q6K { 208 } else { 0 };
+                block[scale..scale + 2].copy_from_slice(&half::f16::from_f32(0.01).to_le_bytes());
+                if format == BlockFormat::Q4_1 {
+                    block[2..4].copy_from_slice(&half::f16::from_f32(-0.07).to_le_bytes());
+                }
+            }
+            let mut expected = Vec::new();
+            format.read(&bytes, &mut expected);
+            let mut blocks = Blocks::default();
+            blocks.fill(format, bits, &bytes);
+            let largest = expected.iter().fold(0_f32, |largest, value| largest.max(value.abs()));
+            for (value, expected) in values(&blocks, bits).into_iter().zip(expected) {
+                assert!(
+                    (value - expected).abs() <= error * largest * 1.001,
+                    "{format:?}: {value} for {expected}"
+                );
+            }
+        }
+    }
+}

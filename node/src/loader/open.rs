@@ -1,0 +1,99 @@
+//! Opens a version for its workers, and tries those again that may be loaded now.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering},
+};
+
+use super::{Loader, Parts};
+use crate::{
+    engine::{OpenError, Options},
+    model::{Model, OnSessionLost, WorkerContext},
+    reload::ModelControl,
+    repository::{Files, VersionId},
+};
+
+impl Loader {
+    /// Opens a version and starts its workers.
+    pub(super) fn open(&self, id: &VersionId, files: &Files) -> Result<Model, String> {
+        let Parts { node, opener, watch, queue_max, alive, .. } = &self.parts;
+        let ready = opener.open(files)?;
+        let open = {
+            let engine = Arc::clone(&opener.engine);
+            let path = files.model.clone();
+            let options = Options { sessions: 1, ..ready.options.clone() };
+            move || {
+                let open = || -> Result<_, OpenError> {
+                    let begun = options.begin();
+                    let opened = engine.open(&path, &options)?;
+                    options.confirm(begun.as_ref())?;
+                    Ok(opened)
+                };
+                // If only their owner has changed since they were loaded, they were just checked again.
+                let opened = match open() {
+                    Err(OpenError::Unchecked(_)) => open()?,
+                    opened => opened?,
+                };
+                opened
+                    .sessions
+                    .into_iter()
+                    .next()
+                    .ok_or_else(|| OpenError::Refused("no session came".to_owned()))
+            }
+        };
+        // One that takes a serving version's place goes on counting.
+        let served = self.parts.loaded_models.find(&id.name, Some(id.version));
+        let counters = served.map(|model| Arc::clone(&model.counters)).unwrap_or_default();
+        let serial = self.loads.fetch_add(1, Ordering::Relaxed);
+        let context = WorkerContext {
+            node: *node,
+            serial,
+            counters,
+            queue_max: queue_max.get(),
+            watch: Arc::clone(watch),
+            alive: alive.clone(),
+            reopen: Arc::new(open),
+            lost: self.when_lost(id, serial),
+        };
+        Model::start(id.clone(), ready, &context)
+            .map_err(|error| format!("the system gives no more threads: {error}"))
+    }
+
+    fn when_lost(&self, id: &VersionId, serial: u64) -> Arc<OnSessionLost> {
+        // Weak: a worker must not keep its own version alive.
+        let loaded_models = Arc::downgrade(&self.parts.loaded_models);
+        let id = id.clone();
+        Arc::new(move |reason| {
+            if let Some(loaded_models) = loaded_models.upgrade() {
+                loaded_models.lose(&id, serial, reason);
+            }
+        })
+    }
+
+    /// Tries the versions again that the load check has refused: it may say something else now.
+    pub(super) fn check_again(&mut self) {
+        let refused = std::mem::take(&mut self.refused);
+        if refused.is_empty() {
+            return;
+        }
+        let is_explicit = matches!(self.parts.control, ModelControl::Explicit { .. });
+        for VersionId { name, version } in &refused {
+            let known = self.known_of(name, *version);
+            if known.failed.take().is_some() {
+                // Somebody asked for it when it was refused.
+                known.asked = is_explicit;
+            }
+        }
+        let mut scan = match self.scan() {
+            Ok(scan) if scan.place == self.seen.place => scan,
+            // The next look tells what is wrong with the repository, and the one that finds it again loads them.
+            Ok(_) | Err(_) => return,
+        };
+        let names: BTreeSet<_> = refused.into_iter().map(|id| id.name).collect();
+        for name in &names {
+            self.settle(&mut scan, name);
+        }
+        self.list_idle_versions(&scan);
+        self.seen = scan;
+    }
+}

@@ -1,0 +1,85 @@
+//! Versions that are loaded only when somebody else says so: what is opened is what was checked.
+
+use std::{
+    fs,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use lineside_wire::ModelState;
+
+use super::{
+    floor::{Floor, Request, config, eventually},
+    workshop::Workshop,
+};
+use crate::{LoadCheck, ModelControl};
+
+const PRESS: &str = "press/1/model.onnx";
+
+/// A node that looks at its repository only when it is told to, and asks this of each file before it is loaded.
+fn floor(
+    workshop: &Workshop,
+    control: Option<ModelControl>,
+    may_be_loaded: impl Fn(&str) -> bool + Send + Sync + 'static,
+) -> (Floor, LoadCheck) {
+    let check = LoadCheck::new(move |_, files| {
+        let text = fs::read_to_string(&files["version/model.onnx"]).unwrap();
+        if may_be_loaded(&text) { Ok(()) } else { Err("nobody has signed it".to_owned()) }
+    });
+    let mut config = config(&workshop.models(), 1, 8);
+    config.control = control.unwrap_or(config.control);
+    config.load_check = Some(check.clone());
+    (Floor::with_engine(config, workshop.engine()), check)
+}
+
+fn x() -> Request {
+    Request::of("press").floats("x", &[1], &[1.0])
+}
+
+#[tokio::test]
+async fn a_file_that_is_overwritten_between_its_check_and_its_use_does_not_serve() {
+    let workshop = Workshop::with(&[(PRESS, "echo")]);
+    let file = workshop.models().join(PRESS);
+    let (floor, _) = floor(&workshop, None, move |text| {
+        let is_signed = text == "echo";
+        fs::write(&file, "panic").unwrap();
+        is_signed
+    });
+    floor.ready().await;
+    floor.until("press", ModelState::Unavailable).await;
+    assert_eq!(floor.state("press", 1).reason.unwrap(), "nobody has signed it");
+    floor.send(x()).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_file_that_was_exchanged_for_a_moment_is_opened_again() {
+    let workshop = Workshop::with(&[(PRESS, "hold to open")]);
+    let (floor, _) = floor(&workshop, None, |text| text == "hold to open");
+    eventually("the first opening", || workshop.opening() == 1).await;
+    workshop.put(PRESS, "fail");
+    workshop.put(PRESS, "hold to open");
+    workshop.release(1);
+    eventually("the second opening", || workshop.opening() == 2).await;
+    assert_eq!(floor.state("press", 1).state, ModelState::Loading, "nobody knows what was opened");
+    workshop.release(1);
+    floor.until("press", ModelState::Ready).await;
+}
+
+#[tokio::test]
+async fn what_was_refused_is_loaded_when_the_check_says_something_else() {
+    let watch = ModelControl::Watch { settle: std::time::Duration::from_millis(20) };
+    for control in [None, Some(watch)] {
+        let workshop = Workshop::with(&[(PRESS, "echo")]);
+        let is_trusted = Arc::new(AtomicBool::new(false));
+        let now = Arc::clone(&is_trusted);
+        let (floor, check) = floor(&workshop, control, move |_| now.load(Ordering::Acquire));
+        floor.ready().await;
+        floor.until("press", ModelState::Unavailable).await;
+        is_trusted.store(true, Ordering::Release);
+        check.repeat();
+        floor.until("press", ModelState::Ready).await;
+        floor.send(x()).await.unwrap();
+    }
+}

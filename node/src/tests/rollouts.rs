@@ -1,0 +1,191 @@
+//! New versions that prove themselves beside the one before.
+
+use std::{fs, time::Duration};
+
+use lineside_mesh::Outbound;
+use lineside_wire::{
+    ModelInfo, ModelParams, ModelState, ModelVersion, RolloutInfo, RolloutOrder, RolloutParams,
+    RolloutResult, RolloutState, decode_part, method,
+};
+
+use super::{
+    floor::{Floor, Request, config, eventually},
+    workshop::Workshop,
+};
+use crate::{ModelControl, RolloutWord};
+
+const READY: ModelState = ModelState::Ready;
+const UNAVAILABLE: ModelState = ModelState::Unavailable;
+
+async fn floor(workshop: &Workshop) -> Floor {
+    let mut config = config(&workshop.models(), 2, 64);
+    config.control = ModelControl::Watch { settle: Duration::from_millis(20) };
+    config.rollouts = Some(workshop.models().join(".rollouts.json"));
+    let floor = Floor::with_engine(config, workshop.engine());
+    floor.ready().await;
+    floor
+}
+
+/// Puts a version there whole: no look finds half of it.
+fn put(workshop: &Workshop, version: u64, does: &str, others: &[(&str, &str)]) {
+    workshop.put("press/.part/model.onnx", does);
+    others.iter().for_each(|(file, text)| workshop.put(&format!("press/.part/{file}"), text));
+    let model = workshop.models().join("press");
+    fs::rename(model.join(".part"), model.join(version.to_string())).unwrap();
+}
+
+fn listed(floor: &Floor) -> Vec<(u64, ModelState)> {
+    let of = |info: &ModelInfo| info.name.as_str() == "press";
+    floor.node.models().iter().filter(|info| of(info)).map(|info| (info.version.0, info.state)).collect()
+}
+
+/// Calls the model, each call answered, until its versions are as wanted; gives which ones answered.
+async fn call_until(floor: &Floor, wanted: &[(u64, ModelState)]) -> Vec<u64> {
+    let mut versions = Vec::new();
+    for _ in 0..10_000 {
+        if listed(floor) == wanted {
+            return versions;
+        }
+        let answer = floor.send(Request::of("press").floats("x", &[2], &[1.0, 2.0])).await;
+        versions.push(answer.expect("every call is answered").version.0);
+    }
+    panic!("never {wanted:?}, but {:?}", listed(floor));
+}
+
+async fn ask(floor: &Floor, order: Option<RolloutOrder>) -> RolloutResult {
+    let params = RolloutParams { model: Some("press".parse().unwrap()), order };
+    let reply = floor.call(Outbound::new(method::MODELS_ROLLOUT, params)).await.unwrap();
+    decode_part(&reply.result).unwrap()
+}
+
+/// What a node says where the version went back that is told of here.
+fn back(told: RolloutInfo) -> RolloutWord {
+    let reason = Some("it fails there".to_owned());
+    let info = RolloutInfo { state: RolloutState::Back, at_ms: 7, reason, ..told };
+    let name = "press".parse().unwrap();
+    RolloutWord { member: "weld".to_owned(), name, version: ModelVersion(2), info }
+}
+
+#[tokio::test]
+async fn a_broken_version_goes_back_without_a_failed_call_and_stays_so_until_a_person_wants_it() {
+    let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
+    workshop.put("press/model.toml", "rollout = \"50% 1h, 100%\"");
+    let running = floor(&workshop).await;
+    put(&workshop, 2, "fail", &[]);
+    let versions = call_until(&running, &[(1, READY), (2, UNAVAILABLE)]).await;
+    assert!(versions.iter().all(|version| *version == 1));
+    let reason = running.state("press", 2).reason.unwrap();
+    assert!(reason.starts_with("version 1 serves again") && reason.contains("it always fails"), "{reason}");
+    let told = running.state("press", 2).engine.unwrap().rollout.unwrap();
+    assert_eq!((told.state, told.from), (RolloutState::Back, ModelVersion(1)));
+    drop(running);
+
+    let again = floor(&workshop).await;
+    assert_eq!(listed(&again), [(1, READY), (2, UNAVAILABLE)], "also after a restart");
+    ask(&again, Some(RolloutOrder::Promote)).await;
+    eventually("the version that a person wants", || listed(&again) == [(2, READY)]).await;
+    assert_eq!(ask(&again, None).await.rollouts[0].state, RolloutState::Proved);
+}
+
+#[tokio::test]
+async fn a_good_version_takes_over_step_by_step_and_copies_of_calls_are_answered_by_nobody() {
+    let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
+    workshop.put("press/model.toml", "rollout = \"shadow 1ms, 50% 1ms, 100% 1ms\"");
+    let floor = floor(&workshop).await;
+    put(&workshop, 2, "echo", &[]);
+    let versions = call_until(&floor, &[(2, READY)]).await;
+    assert_eq!(versions.first(), Some(&1));
+    assert!(versions.contains(&2), "{versions:?}");
+    // One that comes without a word takes over at once.
+    put(&workshop, 3, "echo", &[("model.toml", "")]);
+    eventually("the next one", || listed(&floor) == [(3, READY)]).await;
+}
+
+#[tokio::test]
+async fn what_another_node_has_decided_holds_here() {
+    let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
+    workshop.put("press/model.toml", "rollout = \"10%\"");
+    let floor = floor(&workshop).await;
+    floor.node.rollouts_elsewhere(&[], &[]);
+    put(&workshop, 2, "echo", &[]);
+    eventually("both", || listed(&floor) == [(1, READY), (2, READY)]).await;
+    let rollout = ask(&floor, None).await.rollouts.remove(0);
+    assert_eq!(
+        (rollout.state, rollout.step.as_str()),
+        (RolloutState::Running, ""),
+        "nobody knows what others have"
+    );
+
+    let running = floor.state("press", 2).engine.unwrap().rollout.unwrap();
+    floor.node.rollouts_elsewhere(&[back(running)], &[]);
+    eventually("the version before", || listed(&floor) == [(1, READY), (2, UNAVAILABLE)]).await;
+}
+
+#[tokio::test]
+async fn a_version_that_took_over_goes_back_where_another_node_says_so() {
+    let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
+    workshop.put("press/model.toml", "rollout = \"100% 1ms\"");
+    let first = floor(&workshop).await;
+    put(&workshop, 2, "echo", &[]);
+    call_until(&first, &[(2, READY)]).await;
+    let told = first.state("press", 2).engine.unwrap().rollout.unwrap();
+    assert_eq!(told.state, RolloutState::Proved);
+    first.node.rollouts_elsewhere(&[back(told.clone())], &[]);
+    eventually("the version before", || listed(&first) == [(1, READY), (2, UNAVAILABLE)]).await;
+    drop(first);
+
+    // A node that has seen nothing of all that.
+    fs::remove_file(workshop.models().join(".rollouts.json")).unwrap();
+    let second = floor(&workshop).await;
+    assert_eq!(listed(&second), [(2, READY)]);
+    assert!(ask(&second, None).await.rollouts.is_empty(), "it was compared with none");
+    second.node.rollouts_elsewhere(&[back(told)], &[]);
+    eventually("the version before", || listed(&second) == [(1, READY), (2, UNAVAILABLE)]).await;
+}
+
+#[tokio::test]
+async fn a_rollout_ends_when_one_of_its_versions_serves_no_longer() {
+    let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
+    workshop.put("press/model.toml", "rollout = \"10%\"");
+    let floor = floor(&workshop).await;
+    put(&workshop, 2, "echo", &[]);
+    eventually("both", || listed(&floor) == [(1, READY), (2, READY)]).await;
+    let params = ModelParams { model: "press".parse().unwrap(), version: Some(ModelVersion(2)) };
+    floor.call(Outbound::new(method::MODELS_UNLOAD, params)).await.unwrap();
+    eventually("the end of the first", || floor.node.rollouts().is_empty()).await;
+    assert_eq!(listed(&floor), [(1, READY), (2, UNAVAILABLE)]);
+
+    put(&workshop, 3, "echo", &[]);
+    eventually("the next one", || listed(&floor) == [(1, READY), (2, UNAVAILABLE), (3, READY)]).await;
+    fs::remove_dir_all(workshop.models().join("press/1")).unwrap();
+    eventually("the end of the second", || floor.node.rollouts().is_empty()).await;
+    assert_eq!(listed(&floor), [(2, UNAVAILABLE), (3, READY)]);
+}
+
+#[tokio::test]
+async fn a_person_ends_a_rollout_and_that_is_no_trouble() {
+    let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
+    workshop.put("press/model.toml", "rollout = \"10%\"");
+    let floor = floor(&workshop).await;
+    put(&workshop, 2, "echo", &[]);
+    eventually("both", || listed(&floor) == [(1, READY), (2, READY)]).await;
+    ask(&floor, Some(RolloutOrder::Abort)).await;
+    eventually("the version before", || listed(&floor) == [(1, READY), (2, UNAVAILABLE)]).await;
+    assert!(crate::is_by_order(&floor.state("press", 2).reason.unwrap()));
+}
+
+#[tokio::test]
+async fn a_version_serves_only_with_the_answers_that_lie_beside_it() {
+    let workshop = Workshop::with(&[("press/1/model.onnx", "echo")]);
+    let floor = floor(&workshop).await;
+    let golden = |output: &str| {
+        let inputs = r#"[{"name": "x", "shape": [2], "datatype": "FP32", "data": [1, 2.5]}]"#;
+        format!(r#"{{"id": "7", "inputs": {inputs}, "outputs": [{{"name": "y", "data": {output}}}]}}"#)
+    };
+    put(&workshop, 2, "echo", &[("golden/part-7.json", &golden("[1, 3]"))]);
+    eventually("the one before", || listed(&floor) == [(1, READY), (2, UNAVAILABLE)]).await;
+    let reason = floor.state("press", 2).reason.unwrap();
+    assert_eq!(reason, "golden/part-7.json: the output \"y\" is 2.5 at place 1, and should be 3");
+    workshop.put("press/2/golden/part-7.json", &golden("[1.0005, 2.5]"));
+    eventually("the new one", || listed(&floor) == [(2, READY)]).await;
+}

@@ -1,0 +1,29 @@
+"""Two servers take as long to start as the other tests run: they start while those do."""
+
+import pytest
+from servers import Kafka, RabbitMQ
+
+SLOW = {"rabbitmq": RabbitMQ, "kafka": Kafka}
+
+
+def pytest_collection_modifyitems(items):
+    items.sort(key=lambda item: bool(SLOW.keys() & set(item.fixturenames)))
+
+
+@pytest.fixture(scope="session", autouse=True)
+def starting(request, tmp_path_factory):
+    wanted = {name for item in request.session.items for name in SLOW if name in item.fixturenames}
+    servers = {name: SLOW[name](tmp_path_factory.mktemp(name)).start() for name in wanted}
+    yield servers
+    for server in servers.values():
+        server.close()
+
+
+@pytest.fixture(scope="session")
+def rabbitmq(starting):
+    return starting["rabbitmq"].listens()
+
+
+@pytest.fixture(scope="session")
+def kafka(starting):
+    return starting["kafka"].listens()

@@ -1,0 +1,119 @@
+"""Redis streams, with redis-py."""
+
+import contextlib
+import json
+import signal
+import threading
+import time
+
+import pytest
+import redis
+from plant import Member, add, sum_of
+from servers import PASSWORD, PROGRAMS, USER, Redis, Valkey
+
+REQUESTS = 1000
+STREAM = "lineside.add"
+
+
+@pytest.fixture(scope="module", params=[Redis, Valkey] if (PROGRAMS / "valkey-server").exists() else [Redis])
+def server(request, tmp_path_factory):
+    server = request.param(tmp_path_factory.mktemp("redis")).start().listens()
+    yield server
+    server.end()
+
+
+@pytest.fixture(scope="module")
+def press(server, tmp_path_factory):
+    broker = {"name": "mes", "kind": "redis", "url": f"redis://{USER}@127.0.0.1:{server.port}", "model": "add"}
+    broker |= {"password_file": str(server.password_file)}
+    secure = broker | {"name": "secure", "url": f"rediss://{USER}@127.0.0.1:{server.tls_port}/0", "stream": "secure"}
+    secure |= {"ca_file": str(server.certificate), "answers_max": 100}
+    with contextlib.closing(Member(tmp_path_factory.mktemp("press"), [broker, secure])) as member:
+        member.until(lambda: all(broker["connected"] for broker in member.jobs()["brokers"]))
+        yield member
+
+
+def client(server):
+    return redis.Redis("127.0.0.1", server.port, username=USER, password=PASSWORD)
+
+
+class Asker(threading.Thread):
+    """Sends requests until each is answered, as a program of the plant does: it connects again, and sends what is not sent."""
+
+    def __init__(self, server, numbers):
+        super().__init__(daemon=True)
+        self.server, self.unsent, self.missing = server, sorted(numbers, reverse=True), set(numbers)
+        self.answers, self.last = {}, "0"
+
+    def run(self):
+        while self.missing:
+            try:
+                self.ask()
+            except redis.exceptions.RedisError:
+                time.sleep(0.5)
+
+    def ask(self):
+        with client(self.server) as server:
+            while self.missing:
+                for number in reversed(self.unsent[-10:]):
+                    fields = {"id": f"part-{number}", "reply_to": "mes.answers", "body": add(number, 1)}
+                    server.xadd(STREAM, fields)
+                    self.unsent.pop()
+                for _, answers in server.xread({"mes.answers": self.last}, block=10 if self.unsent else 1000):
+                    for self.last, answer in answers:
+                        number = int(answer[b"id"].removeprefix(b"part-"))
+                        self.answers[number] = answer[b"body"]
+                        self.missing.discard(number)
+
+
+def test_a_thousand_requests_outlive_their_broker(server, press):
+    asker = Asker(server, range(REQUESTS))
+    asker.start()
+    press.until(lambda: len(asker.answers) > REQUESTS // 4)
+    server.end(signal.SIGKILL)
+    assert asker.missing, "half way"
+    press.until(lambda: not press.broker("mes")["connected"])
+    server.start().listens()
+    asker.join(90)
+    assert not asker.missing, (len(asker.missing), press.log())
+    assert all(sum_of(asker.answers[number]) == number + 1 for number in range(REQUESTS))
+    assert press.stored() == REQUESTS
+    # What is done does not stay in the server's memory, but for the last one.
+    press.until(lambda: client(server).xlen(STREAM) <= 1)
+
+
+def test_what_a_dead_member_had_taken_is_done_by_another(server, press):
+    with client(server) as plant:
+        # In one step: otherwise the member that lives would be quicker.
+        with plant.pipeline() as step:
+            for number in range(3):
+                step.xadd("secure", {"body": add(number, 5)})
+            step.xreadgroup(STREAM, "weld", {"secure": ">"})
+            *ids, _taken = step.execute()
+        assert plant.xpending("secure", STREAM)["pending"] == 3
+        plant.xclaim("secure", STREAM, "weld", 0, ids, idle=120_000)
+        answers = lambda: {answer[b"id"]: answer for _, answer in plant.xrange("secure.results")}  # noqa: E731
+        told = press.until(lambda: len(answers()) == 3 and answers())
+        assert [sum_of(told[id][b"body"]) for id in ids] == [5, 6, 7]
+        press.until(lambda: plant.xpending("secure", STREAM)["pending"] == 0)
+
+
+def test_whoever_sends_nonsense_is_told_and_holds_up_nobody(server, press):
+    with client(server) as plant:
+        # No stream can have that name, and where requests come from an answer would come back for ever.
+        plant.set("a text", "")
+        for address in ["a text", STREAM]:
+            plant.xadd(STREAM, {"reply_to": address, "body": add(1, 1)})
+        plant.xadd(STREAM, {"id": "odd", b"\xff": b"\xff", "reply_to": "clumsy", "body": "nonsense"})
+        plant.xadd(STREAM, {"id": "bare", "reply_to": "clumsy", "data": add(1, 1)})
+        plant.xadd(STREAM, {"id": "good", "reply_to": "clumsy", "body": add(1, 2)})
+        answers = lambda: {answer[b"id"]: answer for _, answer in plant.xrange("clumsy")}  # noqa: E731
+        told = press.until(lambda: len(answers()) == 3 and answers())
+        assert [told[id][b"status"] for id in [b"odd", b"bare", b"good"]] == [b"400", b"400", b"200"]
+        assert "error" in json.loads(told[b"odd"][b"body"])
+        press.until(lambda: press.broker("mes")["unwanted"] == 2)
+        # A server that lost everything has a new stream, and its group.
+        plant.flushall()
+        press.until(lambda: plant.exists(STREAM))
+        plant.xadd(STREAM, {"id": "later", "reply_to": "clumsy", "body": add(2, 2)})
+        press.until(lambda: b"later" in answers())

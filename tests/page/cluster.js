@@ -1,0 +1,114 @@
+/** Members on this machine: real processes of the binary that was just built. */
+
+import { spawn, execFileSync } from "node:child_process";
+import { cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+
+export const ROOT = resolve(import.meta.dirname, "../..");
+export const OUT = join(ROOT, "target/page");
+const BINARY = process.env.LINESIDE ?? join(ROOT, "target/debug/lineside");
+
+const SERVED = ["repository/add", "repository/embed", "repository/surface-defects", "repository/vibration-anomaly", "test/marks", "test/talk"];
+
+/** Far more than anything here takes; only a defect waits this long. */
+const PATIENCE_MS = 60_000;
+
+/** Waits for a state, and gives it. */
+export async function until(what, state) {
+  const end = Date.now() + PATIENCE_MS;
+  for (;;) {
+    const found = await state();
+    if (found) return found;
+    if (Date.now() > end) throw new Error(`never: ${what}`);
+    await new Promise((done) => setTimeout(done, 50));
+  }
+}
+
+export class Cluster {
+  /** @type {Map<string, {process: import("node:child_process").ChildProcess, ports: string[]}>} */
+  members = new Map();
+
+  constructor(home = join(OUT, "cluster")) {
+    this.home = home;
+    rmSync(this.home, { recursive: true, force: true });
+    mkdirSync(this.home, { recursive: true });
+    const models = process.env.LINESIDE_PAGE_MODELS?.split(":") ?? SERVED.map((name) => join(ROOT, "models", name));
+    for (const model of models) cpSync(model, join(this.home, "models", model.split("/").at(-1)), { recursive: true });
+    // What a model calls things is its own affair, and must stay text.
+    const settings = join(this.home, "models/marks/model.toml");
+    writeFileSync(settings, readFileSync(settings, "utf8").replace('"mark"', `'<img src=x onerror="alert(1)">'`));
+  }
+
+  /**
+   * Starts a member, or starts it again where it was. On a terminal of its own it greets as it greets people.
+   * @param {string} name @param {string[]} [join] @param {boolean} [onTerminal]
+   */
+  async start(name, join = ["up"], onTerminal = false) {
+    const ports = this.members.get(name)?.ports ?? ["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"];
+    const data = `${this.home}/${name}`;
+    const command = [BINARY, ...join, "--name", name, "--data-dir", data, "--models", `${this.home}/models`, "--no-mdns", ...ports];
+    const env = { ...process.env, LINESIDE__NODE__SESSIONS: "1", LINESIDE__JOBS__DISK_FREE_PERCENT: "0", LINESIDE__GATEWAY__RECENT: "20" };
+    const [program, ...args] = onTerminal ? ["script", "-qefc", command.join(" "), `${data}.terminal`] : command;
+    const started = spawn(program, args, { env, stdio: ["ignore", "ignore", "ignore"], detached: true });
+    const before = this.address(name)?.pid;
+    const address = await until(`${name} starts`, () => {
+      if (started.exitCode !== null) throw new Error(`${name} ended with ${started.exitCode}`);
+      const found = this.address(name);
+      return found && found.pid !== before && found;
+    });
+    this.members.set(name, { process: started, ports: ["--listen", address.members, "--http", address.http] });
+    return address;
+  }
+
+  address(name) {
+    try {
+      return JSON.parse(readFileSync(`${this.home}/${name}/run/address`, "utf8"));
+    } catch {
+      return undefined;
+    }
+  }
+
+  http(name) {
+    return `http://${this.address(name).http}`;
+  }
+
+  /** What the person at a terminal reads. */
+  terminal(name) {
+    return readFileSync(`${this.home}/${name}.terminal`, "utf8");
+  }
+
+  /** Runs a command on the machine of `press`. */
+  run(...args) {
+    return execFileSync(BINARY, [...args, "--data-dir", `${this.home}/press`], { encoding: "utf8", stdio: ["ignore", "pipe", "ignore"] }).trim();
+  }
+
+  /** Ends a member without a word, as a power cut does; or stops it, and its connections stand. */
+  kill(name, signal = "SIGKILL") {
+    process.kill(this.address(name).pid, signal);
+  }
+
+  async call(method, params = {}, key = undefined) {
+    const headers = key ? { "X-Api-Key": key } : {};
+    const answer = await fetch(`${this.http("press")}/rpc`, { method: "POST", headers, body: JSON.stringify({ jsonrpc: "2.0", id: 1, method, params }) });
+    return answer.json();
+  }
+
+  /** Every member that was started serves every model. */
+  async settle() {
+    await until("all models serve everywhere", async () => {
+      const { result } = await this.call("cluster.members");
+      const alive = result.members.filter((row) => row.state === "alive");
+      return alive.length === this.members.size && alive.every((row) => row.member?.models.length > 0 && row.member.models.every((model) => model.state === "READY"));
+    });
+  }
+
+  close() {
+    for (const name of this.members.keys()) {
+      try {
+        this.kill(name);
+      } catch {
+        // It is gone already.
+      }
+    }
+  }
+}

@@ -1,0 +1,350 @@
+/** The page in Chromium, as people use it, against a cluster of three. */
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { mkdirSync, readFileSync } from "node:fs";
+import { createRequire } from "node:module";
+import { join } from "node:path";
+import { after, test } from "node:test";
+
+import { Cluster, OUT, ROOT, until } from "./cluster.js";
+
+const modules = createRequire(join(ROOT, "target/page-modules/package.json"));
+const { chromium } = modules("playwright-core");
+const AXE = modules.resolve("axe-core/axe.min.js");
+
+const VIEWS = ["now", "machines", "models", "models/add", "models/marks", "requests", "jobs"];
+
+const browserPath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
+// Without these it looks for the hosts of its makers.
+const quiet = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run", "--disable-quic"];
+const browser = await chromium.launch({ executablePath: browserPath, args: quiet });
+const cluster = new Cluster();
+/** What no page may ever do. @type {string[]} */
+const faults = [];
+after(async () => {
+  await browser.close();
+  cluster.close();
+});
+mkdirSync(join(OUT, "screenshots"), { recursive: true });
+
+/** A tab that writes down what must not happen in it. */
+async function open(address, options = {}) {
+  const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, locale: "en-GB", ...options });
+  // To see a change without a build: the files of the page as they are now.
+  if (process.env.LINESIDE_PAGE_FILES) {
+    await context.route("**/page/*", async (route) => {
+      const response = await route.fetch().catch(() => null);
+      if (!response) return route.abort();
+      const name = new URL(route.request().url()).pathname.split("/").at(-1);
+      await route.fulfill({ response, body: readFileSync(join(ROOT, "gateway/page", name)) });
+    });
+  }
+  const page = await context.newPage();
+  page.setDefaultTimeout(30_000);
+  const own = new URL(address).host;
+  page.on("console", (message) => message.type() === "error" && faults.push(message.text()));
+  page.on("pageerror", (error) => faults.push(error.message));
+  page.on("dialog", (dialog) => faults.push(`a dialog: ${dialog.message()}`));
+  page.on("request", (request) => {
+    const url = new URL(request.url());
+    if (url.host !== own && url.protocol !== "blob:") faults.push(`a request to ${url}`);
+  });
+  await page.goto(address);
+  return page;
+}
+
+const shot = (page, name) => page.screenshot({ path: join(OUT, "screenshots", `${name}.png`) });
+
+/** Goes to a view as a person does who knows its address. */
+async function go(page, view) {
+  await page.evaluate((hash) => (location.hash = hash), view);
+}
+
+await cluster.start("press", ["up"], true);
+const [login] = await until("the greeting", () => /http:\/\/\S+#login=\S+/.exec(cluster.terminal("press")));
+const page = await open(login);
+
+test("who has read nothing gets from the printed address to a first answer", async () => {
+  await page.getByRole("heading", { name: "Everything works" }).waitFor();
+  assert.equal(new URL(page.url()).hash, "", "the login is in no history");
+  await page.getByRole("link", { name: "add", exact: true }).or(page.locator(".field", { hasText: "add" })).first().click();
+  await page.getByRole("button", { name: "Run", exact: true }).click();
+  await page.locator(".outputs .values", { hasText: "2" }).waitFor();
+});
+
+test("the page makes the line with which a second machine joins, and sees it come", async () => {
+  await page.getByRole("link", { name: "Machines" }).click();
+  await page.getByRole("button", { name: "Add a machine" }).click();
+  await page.getByLabel("Its name").fill("weld");
+  await page.getByRole("button", { name: "Make the line" }).click();
+  const line = await page.locator(".panel pre").innerText();
+  assert.match(line, /^lineside up --join ls1\./);
+  await cluster.start("weld", line.split(" ").slice(1));
+  await page.getByText("weld has joined").waitFor();
+  await page.getByRole("button", { name: "Add a machine" }).click();
+});
+
+test("a third one takes part, and all are on the map", async () => {
+  await cluster.start("paint", cluster.run("token", "create").split(" ").slice(1));
+  await cluster.settle();
+  await page.getByRole("heading", { name: "3 machines" }).waitFor();
+  await shot(page, "machines");
+});
+
+test("every view follows every other one", async () => {
+  for (const view of ["Now", "Requests", "Models", "Now", "Jobs", "Machines", "Now"]) {
+    await page.getByRole("navigation").getByRole("link", { name: view }).click();
+    await page.locator(`main.${view.toLowerCase()}`).waitFor();
+  }
+  for (const typed of ["constructor", "models/100%"]) {
+    await go(page, typed);
+    await page.locator("main :is(h1, h2)").first().waitFor();
+  }
+});
+
+test("a picture dropped on a model gets its boxes and a verdict, and labels stay text", async () => {
+  await go(page, "models/marks");
+  const drop = page.locator(".drop");
+  await drop.waitFor();
+  // A plate with three marks, drawn here.
+  const file = await page.evaluateHandle(async () => {
+    const canvas = new OffscreenCanvas(1280, 960);
+    const plate = /** @type {OffscreenCanvasRenderingContext2D} */ (canvas.getContext("2d"));
+    plate.fillStyle = "#b8bec4";
+    plate.fillRect(0, 0, 1280, 960);
+    for (let y = 0; y < 960; y += 3) {
+      plate.fillStyle = `rgb(255 255 255 / ${(Math.sin(y * 12.9) + 1) * 6}%)`;
+      plate.fillRect(0, y, 1280, 2);
+    }
+    plate.fillStyle = "#111";
+    for (const [x, y, width, height, turn] of [[180, 130, 70, 16, 0.5], [790, 480, 45, 30, 0], [1100, 800, 80, 12, -0.4]]) {
+      plate.beginPath();
+      plate.ellipse(x, y, width, height, turn, 0, 7);
+      plate.fill();
+    }
+    const transfer = new DataTransfer();
+    transfer.items.add(new File([await canvas.convertToBlob()], "part.png", { type: "image/png" }));
+    return transfer;
+  });
+  await drop.dispatchEvent("drop", { dataTransfer: file });
+  await page.locator(".prediction .word", { hasText: "NOK" }).waitFor();
+  await until("three boxes", async () => (await page.locator("svg.boxes rect").count()) === 3);
+  assert.match(await page.locator("svg.boxes text").first().textContent(), /^<img src=x onerror="alert\(1\)"> 0\.\d+/);
+  assert.equal(await page.locator("main img").count(), 1, "the picture and no other");
+  await shot(page, "picture");
+});
+
+test("a text streams, and can be stopped", async () => {
+  await go(page, "models/talk");
+  await page.getByLabel("Your question").fill("<script>alert(1)</script> ~");
+  await page.getByRole("button", { name: "Ask" }).click();
+  const answer = page.locator(".answer");
+  await until("the text grows", async () => (await answer.innerText()).length > 5);
+  const stop = page.getByRole("button", { name: "Stop" });
+  // The text may come to its own end first.
+  if (await stop.isVisible()) await stop.click({ timeout: 5_000 }).catch(() => {});
+  await page.getByRole("button", { name: "Ask" }).waitFor();
+  await page.getByText(/tokens?, .* a second/).waitFor();
+  await shot(page, "text");
+});
+
+test("texts are compared", async () => {
+  await go(page, "models/embed");
+  await page.getByRole("button", { name: "Compare" }).click();
+  await until("a table", async () => (await page.locator(".likeness td").count()) === 6);
+  await shot(page, "likeness");
+});
+
+test("the snippets run as they stand", async () => {
+  const anonymous = await open(`${cluster.http("press")}/#models/add`);
+  for (const [language, program] of [["curl", "sh"], ["Python", "python3"]]) {
+    await anonymous.getByRole("button", { name: language }).click();
+    const text = await anonymous.getByLabel(language, { exact: true }).innerText();
+    const answer = execFileSync(program, ["-c", text], { encoding: "utf8" });
+    assert.match(answer, /sum.*2\.0/s, `${language}: ${answer}`);
+  }
+  await anonymous.context().close();
+});
+
+test("without a key the page looks, and changes and shows nothing of others", async () => {
+  const anonymous = await open(`${cluster.http("press")}/#machines`);
+  await anonymous.getByRole("heading", { name: "weld" }).waitFor();
+  assert.equal(await anonymous.getByRole("button", { name: /work|Shut down/ }).count(), 0);
+  await go(anonymous, "requests");
+  await anonymous.locator(".list .link").first().click();
+  assert.equal(await anonymous.locator(".more img, .more pre").count(), 0);
+  await anonymous.context().close();
+});
+
+test("a key that may do everything with models cannot shut a machine down", async () => {
+  const key = cluster.run("keys", "create", "--name", "models", "--method", "*").split(/\s/)[0];
+  await until("the key is known", async () => !(await cluster.call("models.list", {}, key)).error);
+  const other = await open(`${cluster.http("press")}/#machines`);
+  await other.getByRole("button", { name: "Log in" }).click();
+  await other.getByLabel("API key").fill(key);
+  await other.getByRole("dialog").getByRole("button", { name: "Log in" }).click();
+  await other.getByRole("button", { name: "Log out" }).waitFor();
+  await go(other, "models/add");
+  await other.getByRole("button", { name: "Unload" }).waitFor();
+  await go(other, "machines");
+  assert.equal(await other.getByRole("button", { name: /work|Shut down/ }).count(), 0);
+  const { result } = await cluster.call("cluster.members");
+  const refused = await cluster.call("member.drain", { node: result.members[0].node }, key);
+  assert.equal(refused.error.data.name, "PERMISSION_DENIED");
+  await other.context().close();
+});
+
+test("the last pictures are seen again by whoever may", async () => {
+  await go(page, "requests");
+  await page.locator("tr", { hasText: "marks" }).locator("button").first().click();
+  await page.locator(".more pre", { hasText: "NOK" }).waitFor();
+  await page.getByRole("button", { name: "Run again" }).click();
+  // The new answer says which model it is of.
+  await page.locator(".more pre", { hasText: '"model_name": "marks"' }).waitFor();
+  await shot(page, "requests");
+});
+
+test("a long list shows its latest requests first, and all to whoever wants them", async () => {
+  const wrong = () => fetch(`${cluster.http("press")}/v2/models/none/infer`, { method: "POST", body: "{}" });
+  for (let count = 0; count < 20; count++) assert.equal((await wrong()).status, 404);
+  await page.getByRole("button", { name: /Show all/ }).first().click();
+  await page.getByRole("table", { name: "Last errors" }).locator("tbody tr").nth(19).waitFor();
+});
+
+test("a job can be followed and cancelled", async () => {
+  const body = JSON.stringify({ model: "add", input: { a: [1], b: [2] }, scheduled_at: "2099-01-01T00:00:00Z" });
+  await fetch(`${cluster.http("press")}/v1/predictions`, { method: "POST", body });
+  const anonymous = await open(`${cluster.http("press")}/#jobs`);
+  await anonymous.locator("tbody").getByRole("button", { name: "Cancel" }).click();
+  await anonymous.locator("td", { hasText: "cancelled" }).waitFor();
+  await shot(anonymous, "jobs");
+  await anonymous.context().close();
+});
+
+test("a cordoned machine takes no work until it is told to", async () => {
+  await go(page, "machines");
+  const weld = page.locator(".machine", { hasText: "weld" });
+  await weld.getByRole("button", { name: "Take no new work" }).click();
+  await weld.getByRole("button", { name: "Take work again" }).click();
+  await weld.getByRole("button", { name: "Take no new work" }).waitFor();
+});
+
+test("a killed machine is silent, then down, and works again when it is back", async () => {
+  await go(page, "now");
+  let isOver = false;
+  const body = JSON.stringify({ a: [1], b: [2] });
+  const load = (async () => {
+    while (!isOver) await fetch(`${cluster.http("press")}/v2/models/add/generate`, { method: "POST", body }).then((answer) => answer.text());
+  })();
+  await page.locator(".field", { hasText: "a second" }).first().waitFor();
+  await shot(page, "now");
+  const began = Date.now();
+  const since = () => `${((Date.now() - began) / 1000).toFixed(1)} s`;
+  cluster.kill("weld");
+  await page.getByRole("heading", { name: /weld (gives no answer|is down)/ }).waitFor();
+  const silent = since();
+  await page.getByRole("heading", { name: /weld is down/ }).waitFor();
+  console.log(`weld: silent after ${silent}, down after ${since()}`);
+  await shot(page, "down");
+  isOver = true;
+  await load;
+  await cluster.start("weld");
+  await page.getByRole("heading", { name: "Everything works" }).waitFor();
+});
+
+test("a gateway that says nothing any more is told, with the time", async () => {
+  const other = await open(`${cluster.http("paint")}/`);
+  await other.getByRole("heading", { name: "Everything works" }).waitFor();
+  const before = faults.length;
+  // As a machine without power: its connections stand.
+  cluster.kill("paint", "SIGSTOP");
+  await other.getByRole("heading", { name: /This gateway does not answer since/ }).waitFor();
+  await go(other, "machines");
+  await other.locator(".lost", { hasText: "does not answer" }).waitFor();
+  await go(other, "now");
+  cluster.kill("paint");
+  await cluster.start("paint");
+  await other.getByRole("heading", { name: "Everything works" }).waitFor();
+  // A browser writes down each connection that it could not make.
+  faults.splice(before, faults.length, ...faults.slice(before).filter((fault) => !/ERR_CONNECTION|WebSocket/.test(fault)));
+  await other.context().close();
+});
+
+for (const [colorScheme, locale] of [["light", "en"], ["dark", "de"], ["light", "zh-CN"]]) {
+  test(`axe finds nothing in ${colorScheme}, ${locale}`, async () => {
+    const other = await open(`${cluster.http("press")}/`, { colorScheme, locale, bypassCSP: true });
+    await other.addScriptTag({ path: AXE });
+    for (const view of VIEWS) {
+      await go(other, view);
+      await other.locator("main :is(h1, h2):visible").first().waitFor();
+      // @ts-ignore The page has it from the file above.
+      const { violations } = await other.evaluate(() => window.axe.run());
+      const told = violations.map(({ id, nodes }) => `${id}: ${nodes.map((node) => `${node.html} ${node.failureSummary}`).join("\n")}`);
+      assert.deepEqual(told, [], `${view}: ${told.join("\n")}`);
+      await shot(other, `${locale}-${view.replace("/", "-")}`);
+    }
+    await other.context().close();
+  });
+}
+
+test("a phone shows all of it without sideways scrolling", async () => {
+  const phone = await open(`${cluster.http("press")}/`, { viewport: { width: 320, height: 640 } });
+  for (const view of VIEWS) {
+    await go(phone, view);
+    await phone.locator("main :is(h1, h2):visible").first().waitFor();
+    const [needed, there] = await phone.evaluate(() => [document.documentElement.scrollWidth, window.innerWidth]);
+    assert.ok(needed <= there, `${view} is ${needed} wide`);
+    await phone.screenshot({ path: join(OUT, "screenshots", `phone-${view.replace("/", "-")}.png`), fullPage: true });
+  }
+  await phone.context().close();
+});
+
+test("everything can be reached with the keyboard", async () => {
+  for (const view of VIEWS) {
+    await go(page, view);
+    await page.locator("main :is(h1, h2):visible").first().waitFor();
+    await page.evaluate(() => /** @type {HTMLElement} */ (document.activeElement).blur());
+    const count = () => page.locator("a:visible, button:visible:enabled, input:visible, select:visible, textarea:visible").count();
+    const wanted = await count();
+    const reached = new Set();
+    for (let presses = 0; presses < 3 * wanted + 10; presses++) {
+      await page.keyboard.press("Tab");
+      const at = await page.evaluate(() => [...document.querySelectorAll("a, button, input, select, textarea")].indexOf(document.activeElement));
+      if (at >= 0) reached.add(at);
+    }
+    assert.ok(reached.size >= wanted, `${view}: ${reached.size} of ${wanted}`);
+  }
+});
+
+test("the display above the line fills any screen", async () => {
+  for (const [name, width, height] of [["1080p", 1920, 1080], ["4k", 3840, 2160], ["upright", 1080, 1920]]) {
+    const wall = await open(`${cluster.http("press")}/#wall`, { viewport: { width, height } });
+    await wall.getByRole("heading", { name: "Everything works" }).waitFor();
+    const fits = await wall.evaluate(() => document.documentElement.scrollHeight <= window.innerHeight);
+    assert.ok(fits, `${name} scrolls`);
+    await shot(wall, `wall-${name}`);
+    await wall.context().close();
+  }
+});
+
+test("shutting a machine down asks first", async () => {
+  await go(page, "machines");
+  const paint = page.locator(".machine", { hasText: "paint" });
+  await paint.getByRole("button", { name: "Shut down" }).click();
+  await paint.getByRole("button", { name: "Shut paint down" }).click();
+  await paint.getByText("has left").waitFor();
+});
+
+test("the dashboard and the alerts ask for metrics that there are", async () => {
+  const there = await (await fetch(`${cluster.http("press")}/metrics`)).text();
+  for (const file of ["config/grafana.json", "config/alerts.yml"]) {
+    const named = readFileSync(join(ROOT, file), "utf8").match(/lineside_\w+/g) ?? [];
+    // Only a gateway with HTTPS has a certificate for it.
+    const missing = [...new Set(named)].filter((name) => !there.includes(name) && !name.includes("web_certificate"));
+    assert.deepEqual(missing, [], file);
+  }
+  execFileSync("promtool", ["check", "rules", join(ROOT, "config/alerts.yml")]);
+});
+
+test("no page did what none may do", () => assert.deepEqual(faults, []));

@@ -1,0 +1,114 @@
+"""GGUF files, served by a node as they are, give the tokens and the probabilities that llama.cpp gives."""
+
+import json
+import random as chance
+import urllib.request
+
+import gguf_files
+import pytest
+from conftest import ROOT
+from gguf_files import FORMS
+from llama import Llama
+from wire import Node
+
+# Kinds of files: what they are written with, and how far a logarithm of a probability may be from llama.cpp's. Whole numbers
+# are multiplied in another order and with other roundings there, which random weights magnify.
+KINDS = {
+    "llama": ({"family": "llama", "pre": "smollm"}, 0.002),
+    "llama-3": ({"family": "llama", "pre": "llama-bpe", "rope_freqs": 1, "rope__freq_base": 500000.0}, 0.002),
+    "llama-2": ({"family": "llama", "pre": "llama", "rope__scaling__type": "linear", "rope__scaling__factor": 4.0}, 0.002),
+    "gpt-2": ({"family": "llama", "pre": "gpt-2", "form": FORMS.F16}, 0.05),
+    "qwen-2": ({"family": "qwen2", "pre": "qwen2"}, 0.002),
+    "qwen-3": ({"family": "qwen3", "pre": "qwen2"}, 0.002),
+    "eight-bits": ({"family": "qwen3", "pre": "qwen2", "form": FORMS.Q8_0}, 4.0),
+    "four-bits": ({"family": "llama", "pre": "smollm", "form": FORMS.Q4_0}, 4.0),
+}
+SMOL = "smollm2-gguf"
+
+LETTERS = " \n\t\r'.,!?-_()[]{}#*`abzABZsStTdDmMlL0123456789äßéñЖя中文字🙂½²\u00a0\u2003\u0301▁٣"
+TEXTS = [
+    "a",
+    "  a  b ",
+    "Hello  world 12345!\n\n it's ä",
+    "DON'T I'LL he'Ve 'S\t\tx\r\n\r\n y",
+    "日本語 テスト 12 ١٢٣ ½ ² 🙂🙂 e\u0301 ﬁ",
+    "    def f(x):\n        return x\n \n  \n",
+]
+
+
+def texts():
+    """Some of everything, and pieces of documents of all lengths."""
+    draw = chance.Random(20261224)
+    documents = "".join(gguf_files.texts())
+    starts = [(draw.randrange(len(documents) - 600), length) for length in (3, 17, 60, 150, 400, 600)]
+    pieces = [documents[start : start + length] for start, length in starts]
+    return TEXTS + pieces + ["".join(draw.choices(LETTERS, k=draw.randrange(1, 40))) for _ in range(20)]
+
+
+@pytest.fixture(scope="module")
+def line(tmp_path_factory):
+    """A node with a file of each kind, which lie there as they were downloaded."""
+    home = tmp_path_factory.mktemp("gguf")
+    models = home / "models"
+    models.mkdir()
+    for name, (options, _) in KINDS.items():
+        gguf_files.write(models / f"{name}.gguf", **options)
+    node = Node(home, models)
+    node.wait(KINDS)
+    yield node, models
+    node.close()
+
+
+def following(node, model, text):
+    """How many tokens the text has, and the likeliest ones behind it."""
+    asked = {"model": model, "prompt": text, "max_tokens": 1, "temperature": 0, "logprobs": 5}
+    address = f"http://127.0.0.1:{node.http}/v1/completions"
+    with urllib.request.urlopen(urllib.request.Request(address, json.dumps(asked).encode())) as answer:
+        answer = json.load(answer)
+    told = answer["choices"][0]["logprobs"] or {"top_logprobs": [{}]}
+    return answer["usage"]["prompt_tokens"], told["top_logprobs"][0]
+
+
+def differences(node, model, llama, vocabulary):
+    """The largest one between the logarithms of both, for each text."""
+    for text in texts():
+        length, ours = following(node, model, text)
+        assert length == len(llama.tokens(text)), repr(text)
+        theirs = llama.following(text, vocabulary)
+        # Random weights may end a text at once, and either server says nothing of a token that is a part of a letter.
+        if not ours or not theirs:
+            continue
+        # The unknown one has no text there.
+        known = [(token.replace("<unk>", ""), logprob) for token, logprob in ours.items() if "\ufffd" not in token]
+        near = [min(abs(logprob - other) for text, other in theirs if text == token) for token, logprob in known]
+        yield max(near, default=0)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_file_of_each_kind_is_understood_as_by_llama_cpp(line, kind):
+    node, models = line
+    llama = Llama(models / f"{kind}.gguf")
+    found = sorted(differences(node, kind, llama, gguf_files.VOCABULARY))
+    assert len(found) > len(texts()) / 2
+    farthest = KINDS[kind][1]
+    assert found[len(found) // 2] <= farthest / 4 and found[-1] <= farthest, found
+
+
+@pytest.mark.parametrize("kind", ["llama", "llama-2", "llama-3", "qwen-2"])
+def test_a_conversation_begins_as_in_llama_cpp(line, kind):
+    node, models = line
+    chat = {"model": kind, "messages": [{"role": "user", "content": "a weld"}], "max_tokens": 1}
+    request = urllib.request.Request(f"http://127.0.0.1:{node.http}/v1/chat/completions", json.dumps(chat).encode())
+    with urllib.request.urlopen(request) as answer:
+        length = json.load(answer)["usage"]["prompt_tokens"]
+    # Its template has no mark for the beginning, and the tokenizers of some models want one.
+    theirs = Llama(models / f"{kind}.gguf").post("/v1/chat/completions", chat)
+    assert length == theirs["usage"]["prompt_tokens"]
+
+
+def test_a_published_file_answers_as_in_llama_cpp(node):
+    llama = Llama(next((ROOT / "models/real" / SMOL).glob("*.gguf")))
+    found = sorted(differences(node, SMOL, llama, 2000))
+    assert len(found) > len(texts()) / 2
+    # Both round what they multiply to eight bits, each in its own way: 0.15 in the middle and 0.53 at most were measured.
+    assert found[len(found) // 2] <= 0.3 and found[-1] <= 1.0, found

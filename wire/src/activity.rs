@@ -1,0 +1,102 @@
+//! What models did lately for the callers of a gateway.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::ModelName;
+
+/// The result of `gateway.activity`: the models that were used in the last hour, by name.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ActivityResult {
+    /// One entry for each.
+    pub models: Vec<ModelActivity>,
+    /// Another number whenever a job that is kept there has changed.
+    #[serde(default)]
+    pub jobs: u64,
+}
+
+/// What one model did, all its versions together. Requests that failed by their caller's own fault are not counted.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ModelActivity {
+    /// Its name.
+    pub name: ModelName,
+    /// Requests of each minute, the present one last.
+    pub calls: Vec<u32>,
+    /// Those of them that failed.
+    pub failed: Vec<u32>,
+    /// Requests per second, over the last ten to twenty seconds.
+    pub rate: f64,
+    /// Requests of the last minute.
+    pub calls_now: u32,
+    /// Those of them that failed.
+    pub failed_now: u32,
+    /// 99th percentile of the last minute's times from request to answer, in microseconds; 0 without any.
+    pub p99_us: u64,
+    /// How often each verdict was given in the last hour, by its word.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub verdicts: BTreeMap<String, u32>,
+}
+
+impl ActivityResult {
+    /// Adds what another gateway's callers had done.
+    ///
+    /// The 99th percentile is then that of the slower gateway: no call of both together is told faster than it was.
+    pub fn add(&mut self, other: Self) {
+        self.jobs = self.jobs.wrapping_add(other.jobs);
+        for model in other.models {
+            match self.models.iter_mut().find(|own| own.name == model.name) {
+                Some(own) => own.add(&model),
+                None => self.models.push(model),
+            }
+        }
+    }
+}
+
+impl ModelActivity {
+    fn add(&mut self, other: &Self) {
+        add_minutes(&mut self.calls, &other.calls);
+        add_minutes(&mut self.failed, &other.failed);
+        self.rate += other.rate;
+        self.calls_now = self.calls_now.saturating_add(other.calls_now);
+        self.failed_now = self.failed_now.saturating_add(other.failed_now);
+        self.p99_us = self.p99_us.max(other.p99_us);
+        for (word, count) in &other.verdicts {
+            let sum = self.verdicts.entry(word.clone()).or_default();
+            *sum = sum.saturating_add(*count);
+        }
+    }
+}
+
+/// The last minute of both is the present one.
+fn add_minutes(sums: &mut [u32], others: &[u32]) {
+    for (sum, other) in sums.iter_mut().rev().zip(others.iter().rev()) {
+        *sum = sum.saturating_add(*other);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn weld(calls: &[u32], p99_us: u64) -> ActivityResult {
+        let name = "weld".parse().expect("a name");
+        let verdicts = BTreeMap::from([("OK".to_owned(), 2)]);
+        let calls = calls.to_vec();
+        let failed = vec![1; calls.len()];
+        let model =
+            ModelActivity { name, calls, failed, rate: 0.5, calls_now: 3, failed_now: 1, p99_us, verdicts };
+        ActivityResult { models: vec![model], jobs: 1 }
+    }
+
+    #[test]
+    fn gateways_together_have_the_sum_of_their_requests_and_the_slower_time() {
+        let mut all = ActivityResult::default();
+        all.add(weld(&[1, 2, 3], 900));
+        all.add(weld(&[10, 20], 700));
+        let [model] = &all.models[..] else { panic!("one model") };
+        assert_eq!((&model.calls[..], &model.failed[..]), (&[1, 12, 23][..], &[1, 2, 2][..]));
+        assert_eq!((model.calls_now, model.failed_now, model.p99_us), (6, 2, 900));
+        assert_eq!(model.verdicts["OK"], 4);
+    }
+}
