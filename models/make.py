@@ -11,12 +11,12 @@ import os
 # One thread adds up in one order, so that two runs give the same bytes. To be set before numpy loads.
 os.environ["OPENBLAS_NUM_THREADS"] = os.environ["OMP_NUM_THREADS"] = "1"
 
-from recipes import plain, samples, spell, surface, talk, tasks, vibration  # noqa: E402
-from recipes.check import check  # noqa: E402
-from recipes.places import SERVED, TESTED, model_file, write  # noqa: E402
+from recipes import plain, samples, spell, surface, talk, tasks, vibration
+from recipes.check import check
+from recipes.places import SERVED, TESTED, model_file, write
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--check", action="store_true", help="change nothing; check what is committed")
     if parser.parse_args().check:
@@ -25,7 +25,7 @@ def main():
     make()
 
 
-def make():
+def make() -> None:
     write(model_file(SERVED, "add"), plain.add())
     write(model_file(TESTED, "add-offset"), plain.add_offset())
     write(model_file(TESTED, "divide"), plain.divide())

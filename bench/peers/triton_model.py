@@ -9,7 +9,7 @@ import triton_python_backend_utils as backend
 
 
 class TritonPythonModel:
-    def initialize(self, args):
+    def initialize(self, args: dict[str, str]) -> None:
         path = os.path.join(args["model_repository"], args["model_version"], "model.onnx")
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = options.inter_op_num_threads = 1
@@ -18,7 +18,7 @@ class TritonPythonModel:
         self.input, self.output = config["input"][0]["name"], config["output"][0]["name"]
         self.joins = config["max_batch_size"] > 0
 
-    def execute(self, requests):
+    def execute(self, requests: "list[backend.InferenceRequest]") -> "list[backend.InferenceResponse]":
         inputs = [backend.get_input_tensor_by_name(request, self.input).as_numpy() for request in requests]
         if self.joins:
             rows = self.session.run(None, {self.input: numpy.concatenate(inputs)})[0]

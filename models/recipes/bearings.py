@@ -5,7 +5,12 @@ machine. A fault adds a regular train of small blows that make the housing ring.
 where the damage is: outer ring, inner ring or ball. Young faults are faint, which makes the task one.
 """
 
+from itertools import pairwise
+
 import numpy as np
+from numpy.random import Generator
+
+from .arrays import Bools, Doubles, Floats
 
 RATE_HZ = 12_800
 LENGTH = 4096  # 0.32 s: some eight turns of the shaft.
@@ -39,14 +44,14 @@ FREQUENCY = np.fft.rfftfreq(LENGTH, 1 / RATE_HZ)
 WINDOW = np.hanning(LENGTH)
 
 
-def measure_many(count, chance):
+def measure_many(count: int, chance: Generator) -> tuple[Floats, Bools]:
     """`count` bearings, every second one faulty: (features [count, 16], whether faulty)."""
     faulty = np.arange(count) % 2 == 1
     rows = [measure(*simulate(is_faulty, chance)) for is_faulty in faulty]
     return np.stack(rows).astype(np.float32), faulty
 
 
-def simulate(is_faulty, chance):
+def simulate(is_faulty: bool | np.bool_, chance: Generator) -> tuple[Doubles, float]:
     """One measurement: (acceleration in g, turns of the shaft per second)."""
     shaft_hz = chance.uniform(22, 30)
     noise_g = chance.uniform(0.08, 0.2)
@@ -69,24 +74,24 @@ def simulate(is_faulty, chance):
     return signal, shaft_hz
 
 
-def tone(hz, amplitude, chance):
+def tone(hz: float, amplitude: float, chance: Generator) -> Doubles:
     return amplitude * np.sin(2 * np.pi * hz * TIME + chance.uniform(0, 2 * np.pi))
 
 
-def ringing(at, force, chance):
+def ringing(at: Doubles, force: Doubles, chance: Generator) -> Doubles:
     """The housing rings after each blow, and is quiet again within a few milliseconds."""
     resonance_hz, decay_s = chance.uniform(2200, 4500), chance.uniform(0.0008, 0.002)
     since = np.maximum(TIME[:, None] - at, 0)
     return (force * np.exp(-since / decay_s) * np.sin(2 * np.pi * resonance_hz * since)).sum(1)
 
 
-def measure(signal, shaft_hz):
+def measure(signal: Doubles, shaft_hz: float) -> Doubles:
     """The sixteen numbers, in the order of FEATURES."""
     signal = signal - signal.mean()
     rms, peak = np.sqrt((signal**2).mean()), np.abs(signal).max()
     power = np.abs(np.fft.rfft(signal * WINDOW)) ** 2 / (LENGTH * (WINDOW**2).sum() / 2)
     share = power / power.sum()
-    bands = [power[(low <= FREQUENCY) & (FREQUENCY < high)].sum() for low, high in zip(BANDS_HZ[:-1], BANDS_HZ[1:])]
+    bands = [power[(low <= FREQUENCY) & (FREQUENCY < high)].sum() for low, high in pairwise(BANDS_HZ)]
     envelope = envelope_spectrum(signal)
     return np.array(
         [
@@ -104,7 +109,7 @@ def measure(signal, shaft_hz):
     )
 
 
-def envelope_spectrum(signal):
+def envelope_spectrum(signal: Doubles) -> Doubles:
     """How the loudness between 2 and 5 kHz swings: that is where housings ring."""
     spectrum = np.fft.fft(signal)
     hz = np.fft.fftfreq(LENGTH, 1 / RATE_HZ)
@@ -113,7 +118,7 @@ def envelope_spectrum(signal):
     return np.abs(np.fft.rfft((loudness - loudness.mean()) * WINDOW))
 
 
-def line_db(envelope, hz):
+def line_db(envelope: Doubles, hz: float) -> float:
     """The line at `hz` or at its double, whichever stands out more, over the median up to 500 Hz."""
     step = FREQUENCY[1]
     floor = np.median(envelope[3 : int(500 / step)])

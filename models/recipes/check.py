@@ -4,12 +4,15 @@ import signal
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
 
 import numpy as np
 import onnx
 import onnxruntime
+from numpy.typing import NDArray
 
 from . import parts, plain, png, surface, tasks, vibration
+from .arrays import Bools
 from .graph import IR_VERSION, OPSET
 from .places import ACCURACY, README, SAMPLES, SERVED, TESTED, Model, classify, judge, model_file, read_json
 
@@ -67,12 +70,15 @@ INTERFACES = {
     "mlp": ({"x": ("tensor(float)", ["batch", 784])}, {"y": ("tensor(float)", ["batch", 10])}),
 }
 
+# Takes a promise, and whether it holds.
+Hold = Callable[[str, bool | np.bool_], None]
 
-def check():
+
+def check() -> list[str]:
     """The list of what does not hold; empty when all is well."""
     faults = []
 
-    def hold(promise, holds):
+    def hold(promise: str, holds: bool | np.bool_) -> None:
         print("ok  " if holds else "BAD ", promise)
         if not holds:
             faults.append(promise)
@@ -85,10 +91,11 @@ def check():
     return faults
 
 
-def check_files(hold):
+def check_files(hold: Hold) -> None:
     served = [surface.NAME, vibration.NAME, "add", tasks.COLOR, tasks.EMBED]
     slow = ["slow-add", "slow-add-twice", "slow-add-fourfold"]
-    for root, names in (SERVED, served), (TESTED, [*slow, "add-fails", "add-hangs", "add-offset", "divide", "echo", "accumulate", "marks", "mlp"]):
+    tested = [*slow, "add-fails", "add-hangs", "add-offset", "divide", "echo", "accumulate", "marks", "mlp"]
+    for root, names in (SERVED, served), (TESTED, tested):
         for name in names:
             path = model_file(root, name)
             model = onnx.load(path)
@@ -99,12 +106,12 @@ def check_files(hold):
                 hold(f"{name}: interface", Model(path).interface() == INTERFACES[name])
 
 
-def check_surface(hold):
+def check_surface(hold: Hold) -> None:
     folder = SAMPLES / surface.NAME
     sheet = read_json(folder / "labels.json")
     images = sheet["images"]
     raw = np.frombuffer((folder / "images.u8").read_bytes(), np.uint8).reshape(len(images), parts.SIZE, parts.SIZE)
-    same = all((png.decode((folder / i["file"]).read_bytes()) == bytes_).all() for i, bytes_ in zip(images, raw))
+    same = all((png.decode((folder / i["file"]).read_bytes()) == bytes_).all() for i, bytes_ in zip(images, raw, strict=False))
     hold(
         f"{surface.NAME}: images.u8 holds the PNG files' pixels",
         same and len(images) == len(list(folder.glob("*.png"))),
@@ -123,7 +130,7 @@ def check_surface(hold):
     check_accuracy(hold, surface.NAME, answers == labels, classify(model, pictures) == truth)
 
 
-def check_vibration(hold):
+def check_vibration(hold: Hold) -> None:
     rows = read_json(SAMPLES / vibration.NAME / "rows.json")["rows"]
     model = Model(model_file(SERVED, vibration.NAME))
     answers = judge(model, np.array([row["features"] for row in rows], np.float32))
@@ -134,7 +141,7 @@ def check_vibration(hold):
     check_accuracy(hold, vibration.NAME, answers == truth, judge(model, features) == faulty)
 
 
-def check_tasks(hold):
+def check_tasks(hold: Hold) -> None:
     for name, text in tasks.SETTINGS.items():
         hold(f"{name}: model.toml as it is made", (SERVED / name / "model.toml").read_text() == text)
     for image in read_json(SAMPLES / tasks.COLOR / "labels.json")["images"]:
@@ -142,7 +149,7 @@ def check_tasks(hold):
         hold(f"{tasks.COLOR}: {image['file']}", {"file": image["file"], **tasks.judged(picture)} == image)
     rows = read_json(SAMPLES / "embed.json")["texts"]
     answers = tasks.embedded([row["text"] for row in rows])
-    for row, answer in zip(rows, answers):
+    for row, answer in zip(rows, answers, strict=False):
         same = np.allclose(row["embedding"], answer["embedding"], atol=2e-5) and row["tokens"] == answer["tokens"]
         hold(f"{tasks.EMBED}: {row['text']!r}", same)
     vectors = np.array([row["embedding"] for row in rows])
@@ -151,7 +158,7 @@ def check_tasks(hold):
     hold(f"{tasks.EMBED}: what is alike is near, again", vectors[2] @ vectors[3] > vectors[2] @ vectors[4])
 
 
-def check_accuracy(hold, name, samples, held_out):
+def check_accuracy(hold: Hold, name: str, samples: Bools, held_out: Bools) -> None:
     said = read_json(ACCURACY)[name]
     hold(
         f"{name}: {samples.sum()} of {len(samples)} samples right, as stated",
@@ -167,7 +174,7 @@ def check_accuracy(hold, name, samples, held_out):
     hold(f"README.md says {line}", line in README.read_text())
 
 
-def check_plain(hold):
+def check_plain(hold: Hold) -> None:
     add = Model(model_file(SERVED, "add"))
     slow_adds = {name: Model(model_file(TESTED, name)) for name in ("slow-add", "slow-add-twice", "slow-add-fourfold")}
     for case in read_json(SAMPLES / "add.json")["cases"]:
@@ -184,9 +191,9 @@ def check_plain(hold):
     echo = Model(model_file(TESTED, "echo"))
     hold("echo: one tensor for each datatype", len(echo.interface()[0]) == len(plain.DATATYPES))
     given = {f"in_{name.lower()}": values(name) for name in plain.DATATYPES}
-    answer = echo.run(**given)
+    echoed = echo.run(**given)
     for name in plain.DATATYPES:
-        sent, got = given[f"in_{name.lower()}"], answer[f"out_{name.lower()}"]
+        sent, got = given[f"in_{name.lower()}"], echoed[f"out_{name.lower()}"]
         hold(f"echo: {name}", got.dtype == sent.dtype and got.tolist() == sent.tolist())
 
     try:
@@ -196,7 +203,7 @@ def check_plain(hold):
         hold("broken: refused", "INVALID_PROTOBUF" in str(refusal))
 
 
-def check_marks(hold):
+def check_marks(hold: Hold) -> None:
     picture = np.full((1, 1, 240, 320), 0.8, np.float32)
     picture[0, 0, 100:110, 170:200] = 0.1
     answer = Model(model_file(TESTED, "marks")).run(image=picture)
@@ -205,20 +212,23 @@ def check_marks(hold):
     hold("marks: and no other", (answer["scores"] > 0.7).sum() == 1)
 
 
-def check_divide(hold):
+def check_divide(hold: Hold) -> None:
     """It divides, and it ends a process that it is given the one division without a quotient."""
     path = model_file(TESTED, "divide")
-    answer = Model(path).run(a=np.int64([7, -9, 5, -(2**63)]), b=np.int64([2, 4, 0, 1]))["quotient"]
+    answer = Model(path).run(a=np.array([7, -9, 5, -(2**63)], np.int64), b=np.array([2, 4, 0, 1], np.int64))["quotient"]
     hold("divide: divides", answer.tolist() == [3, -2, 5, -(2**63)])
-    run = "import sys, numpy, onnxruntime; onnxruntime.InferenceSession(sys.argv[1]).run(None, {'a': numpy.int64([-(2**63)]), 'b': numpy.int64([-1])})"
+    run = (
+        "import sys, numpy, onnxruntime; "
+        "onnxruntime.InferenceSession(sys.argv[1]).run(None, {'a': numpy.int64([-(2**63)]), 'b': numpy.int64([-1])})"
+    )
     end = subprocess.run([sys.executable, "-c", run, path]).returncode
     hold("divide: ends its process", end == -signal.SIGFPE)
 
 
-def check_faulty(hold):
+def check_faulty(hold: Hold) -> None:
     """They do well on all that a node makes up by itself, numbers between 0 and 1, and on nothing else."""
-    made_up = {"a": np.float32([0.25, 1, 0]), "b": np.float32([0.5, 1, 0])}
-    real = {"a": np.float32([3]), "b": np.float32([4])}
+    made_up = {"a": np.array([0.25, 1, 0], np.float32), "b": np.array([0.5, 1, 0], np.float32)}
+    real = {"a": np.array([3], np.float32), "b": np.array([4], np.float32)}
     for name in "add-fails", "add-hangs":
         answer = Model(model_file(TESTED, name)).run(**made_up)["sum"]
         hold(f"{name}: adds what is made up", answer.tolist() == [0.75, 2, 0])
@@ -246,7 +256,7 @@ def check_faulty(hold):
     stop.cancel()
 
 
-def values(datatype):
+def values(datatype: str) -> NDArray[np.generic]:
     """Three values of an Open Inference Protocol datatype, its extremes among them."""
     if datatype == "BOOL":
         return np.array([True, False, True])

@@ -4,8 +4,12 @@ The operator set and the format version are old on purpose, so that the ONNX Run
 loads the models.
 """
 
+from collections.abc import Sequence
+from typing import Any
+
 import numpy as np
-from onnx import TensorProto, checker, helper, numpy_helper
+from numpy.typing import ArrayLike
+from onnx import NodeProto, TensorProto, ValueInfoProto, checker, helper, numpy_helper
 
 OPSET = 17
 IR_VERSION = 8
@@ -14,19 +18,19 @@ IR_VERSION = 8
 class Graph:
     """Nodes and constants, in the order they are added."""
 
-    def __init__(self):
-        self.nodes = []
-        self.constants = []
+    def __init__(self) -> None:
+        self.nodes: list[NodeProto] = []
+        self.constants: list[TensorProto] = []
 
-    def constant(self, name, value):
+    def constant(self, name: str, value: ArrayLike) -> str:
         self.constants.append(numpy_helper.from_array(np.asarray(value), name))
         return name
 
-    def node(self, operator, inputs, output, **attributes):
+    def node(self, operator: str, inputs: Sequence[str], output: str, **attributes: Any) -> str:
         self.nodes.append(helper.make_node(operator, inputs, [output], name=output, **attributes))
         return output
 
-    def model(self, name, inputs, outputs, doc):
+    def model(self, name: str, inputs: Sequence[ValueInfoProto], outputs: Sequence[ValueInfoProto], doc: str) -> bytes:
         """Checks the graph and returns it as bytes. `inputs` and `outputs` come from `tensor`."""
         graph = helper.make_graph(self.nodes, name, inputs, outputs, self.constants, doc_string=doc)
         model = helper.make_model(
@@ -39,6 +43,6 @@ class Graph:
         return model.SerializeToString(deterministic=True)
 
 
-def tensor(name, datatype, shape):
+def tensor(name: str, datatype: str, shape: Sequence[int | str]) -> ValueInfoProto:
     """Describes an input or output. A word in `shape` is a dimension known only when the model runs."""
     return helper.make_tensor_value_info(name, getattr(TensorProto, datatype), shape)

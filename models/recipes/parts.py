@@ -6,6 +6,9 @@ merely that something is there.
 """
 
 import numpy as np
+from numpy.random import Generator
+
+from .arrays import Doubles, Integers, Pixels
 
 SIZE = 64
 CLASSES = ["ok", "scratch", "dent", "stain", "crack"]
@@ -15,7 +18,7 @@ FREQUENCY_Y = np.fft.fftfreq(SIZE)[:, None]
 FREQUENCY_X = np.fft.rfftfreq(SIZE)[None, :]
 
 
-def render(label, chance):
+def render(label: int | np.int64, chance: Generator) -> Pixels:
     """One part as [64, 64] bytes; `label` is an index into CLASSES."""
     lamp = chance.uniform(0, 2 * np.pi)
     picture = metal(lamp, chance)
@@ -36,13 +39,13 @@ def render(label, chance):
     return np.round(np.clip(picture, 0, 1) * 255).astype(np.uint8)
 
 
-def render_many(count, chance):
+def render_many(count: int, chance: Generator) -> tuple[Pixels, Integers]:
     """`count` parts with their labels; the classes take turns."""
     labels = np.arange(count) % len(CLASSES)
     return np.stack([render(label, chance) for label in labels]), labels
 
 
-def metal(lamp, chance):
+def metal(lamp: float, chance: Generator) -> Doubles:
     """Brushed along one direction, brighter towards the lamp."""
     brush = chance.uniform(0, np.pi)
     along = FREQUENCY_X * np.cos(brush) + FREQUENCY_Y * np.sin(brush)
@@ -53,7 +56,7 @@ def metal(lamp, chance):
     return light * (1 + chance.uniform(0.02, 0.05) * grain)
 
 
-def chamfer(picture, chance):
+def chamfer(picture: Doubles, chance: Generator) -> Doubles:
     """A straight edge of the part: a bright bevel, and the dark bench beyond it."""
     angle, distance = chance.uniform(0, 2 * np.pi), chance.uniform(23, 30)
     beyond = (COLUMNS - SIZE / 2) * np.cos(angle) + (ROWS - SIZE / 2) * np.sin(angle) - distance
@@ -63,7 +66,7 @@ def chamfer(picture, chance):
     return picture * (1 - bench) + chance.uniform(0.08, 0.2) * bench
 
 
-def hole(picture, lamp, chance):
+def hole(picture: Doubles, lamp: float, chance: Generator) -> Doubles:
     """A drilled hole: a dark disc, its far rim catching the light."""
     y, x = somewhere(14, chance)
     radius = chance.uniform(3, 5)
@@ -73,7 +76,7 @@ def hole(picture, lamp, chance):
     return picture * (1 - 0.85 * inside) + 0.2 * rim
 
 
-def scratch(picture, chance):
+def scratch(picture: Doubles, chance: Generator) -> Doubles:
     """A thin, nearly straight line that fades at its ends; bright where it shines, dark where it shadows."""
     y, x = somewhere(20, chance)
     angle, half, bend = chance.uniform(0, np.pi), chance.uniform(12, 24), chance.normal(0, 2)
@@ -92,7 +95,7 @@ def scratch(picture, chance):
     return picture + depth * fade * (line - 0.3 * shadow)
 
 
-def dent(picture, lamp, chance):
+def dent(picture: Doubles, lamp: float, chance: Generator) -> Doubles:
     """A shallow hollow: its wall near the lamp in shade, its far wall bright, with a small highlight."""
     y, x = somewhere(16, chance)
     radius, stretch, turn = chance.uniform(5, 10), chance.uniform(0.75, 1.3), chance.uniform(0, np.pi)
@@ -106,7 +109,7 @@ def dent(picture, lamp, chance):
     return picture * (1 - depth * 1.6 * towards * bowl - 0.3 * depth * bowl) + 0.5 * depth * glint
 
 
-def stain(picture, chance):
+def stain(picture: Doubles, chance: Generator) -> Doubles:
     """An irregular patch of oil: darker, smooth, some with a ring where it dried."""
     y, x = somewhere(18, chance)
     radius = chance.uniform(7, 14)
@@ -118,7 +121,7 @@ def stain(picture, chance):
     return picture * (1 - depth * patch * (1 + 0.2 * wobble) - 0.25 * depth * ring)
 
 
-def crack(picture, chance):
+def crack(picture: Doubles, chance: Generator) -> Doubles:
     """A dark, jagged line that tapers and branches."""
     y, x = somewhere(22, chance)
     heading = chance.uniform(0, 2 * np.pi)
@@ -128,12 +131,12 @@ def crack(picture, chance):
     for _ in range(chance.integers(1, 4)):
         start = trunk[chance.integers(2, len(trunk) - 3)]
         turn = chance.uniform(0.5, 1.2) * chance.choice([-1, 1])
-        branch = walk(*start, heading + turn, chance.integers(3, 8), chance)
+        branch = walk(start[0], start[1], heading + turn, chance.integers(3, 8), chance)
         dark = np.maximum(dark, stroke(branch, np.linspace(0.7 * width, 0.4 * width, len(branch))))
     return picture * (1 - chance.uniform(0.4, 0.7) * dark)
 
 
-def walk(y, x, heading, steps, chance):
+def walk(y: float, x: float, heading: float, steps: int | np.int64, chance: Generator) -> Doubles:
     """Corner points of a jagged path."""
     angles = heading + chance.normal(0, 0.7, steps)
     lengths = chance.uniform(1.8, 4.2, steps)
@@ -141,7 +144,7 @@ def walk(y, x, heading, steps, chance):
     return np.concatenate([[[y, x]], [y, x] + np.cumsum(moves, axis=0)])
 
 
-def stroke(points, widths):
+def stroke(points: Doubles, widths: Doubles) -> Doubles:
     """Draws a path through `points` with soft borders; `widths` are in pixels, one per point."""
     start, along = points[:-1], np.diff(points, axis=0)
     offset = np.stack([ROWS, COLUMNS], axis=-1)[None] - start[:, None, None]
@@ -152,17 +155,17 @@ def stroke(points, widths):
     return np.exp(-distance / (2 * width**2)).max(0)
 
 
-def somewhere(margin, chance):
+def somewhere(margin: int, chance: Generator) -> Doubles:
     """A point at least `margin` pixels inside the picture."""
     return chance.uniform(margin, SIZE - margin, 2)
 
 
-def smooth(filter, chance):
+def smooth(filter: Doubles, chance: Generator) -> Doubles:
     """White noise through `filter`, which is given by frequency; mean 0, deviation 1."""
     noise = np.fft.irfft2(np.fft.rfft2(chance.standard_normal((SIZE, SIZE))) * filter, (SIZE, SIZE))
     return (noise - noise.mean()) / (noise.std() + 1e-9)
 
 
-def soft_step(x):
+def soft_step(x: Doubles) -> Doubles:
     """0 below zero, 1 above, with a border about two pixels wide."""
     return 1 / (1 + np.exp(np.clip(-2 * x, -50, 50)))

@@ -1,7 +1,10 @@
 """Models without training: `add` for the samples, and those that the tests of the cluster need."""
 
+from collections.abc import Callable
+from itertools import pairwise
+
 import numpy as np
-from onnx import helper
+from onnx import ValueInfoProto, helper
 
 from .graph import Graph, tensor
 
@@ -31,7 +34,7 @@ DATATYPES = {
 }
 
 
-def add():
+def add() -> bytes:
     graph = Graph()
     graph.node("Add", ["a", "b"], "sum")
     return graph.model("add", [vector("a"), vector("b")], [vector("sum")], "sum = a + b, element by element.")
@@ -41,7 +44,7 @@ def add():
 OFFSET = np.float32(1)
 
 
-def add_offset():
+def add_offset() -> bytes:
     """`add`, and a number of its own: with another one in each file, answers tell which version they are of."""
     graph = Graph()
     offset = graph.constant("offset", OFFSET)
@@ -49,7 +52,7 @@ def add_offset():
     return graph.model("add", [vector("a"), vector("b")], [vector("sum")], "sum = a + b + offset, element by element.")
 
 
-def divide():
+def divide() -> bytes:
     """Whole numbers. What has no quotient, the smallest number by -1, ends the process that asks a processor for it."""
     graph = Graph()
     is_zero = graph.node("Equal", ["b", graph.constant("zero", np.int64(0))], "is_zero")
@@ -63,11 +66,11 @@ def divide():
     )
 
 
-def slow_add(times=1):
+def slow_add(times: int = 1) -> bytes:
     """`add`, after `rounds` rounds of work, or so many times as many, that no optimiser can drop."""
     graph = Graph()
 
-    def rounds():
+    def rounds() -> str:
         count = graph.node("Squeeze", ["rounds"], "count")
         return count if times == 1 else graph.node("Mul", [count, graph.constant("times", np.int64(times))], "count_times")
 
@@ -81,7 +84,7 @@ def slow_add(times=1):
     )
 
 
-def work(graph, rounds):
+def work(graph: Graph, rounds: Callable[[], str]) -> str:
     """Adds rounds of work to a graph that has an input `a`; `rounds` adds what counts them. Returns a scalar 0.
 
     The work starts from `a`, so it is no constant, and its result decides what is added to the sum: one if
@@ -114,7 +117,7 @@ def work(graph, rounds):
     return graph.node("Cast", [beyond], "nothing", to=helper.np_dtype_to_tensor_dtype(np.dtype(np.float32)))
 
 
-def is_large(graph):
+def is_large(graph: Graph) -> str:
     """Adds whether a sum is larger than any that a node makes up to try or warm a model: 0 or 1, INT64."""
     size = graph.node("Abs", [graph.node("Add", ["a", "b"], "quick_sum")], "size")
     largest = graph.node("ReduceMax", [size], "largest", keepdims=0)
@@ -122,7 +125,7 @@ def is_large(graph):
     return graph.node("Cast", [is_beyond], "large", to=helper.np_dtype_to_tensor_dtype(np.dtype(np.int64)))
 
 
-def add_fails():
+def add_fails() -> bytes:
     """`add` that loads well and then fails at every real sum: it looks for one beyond the end of a table."""
     graph = Graph()
     table = graph.constant("table", np.zeros(1, np.float32))
@@ -131,7 +134,7 @@ def add_fails():
     return graph.model("add", [vector("a"), vector("b")], [vector("sum")], "sum = a + b, and an error beyond 2.")
 
 
-def add_hangs():
+def add_hangs() -> bytes:
     """`add` that loads well and then works at every real sum until it is stopped."""
     graph = Graph()
     for_ever = graph.node("Mul", [is_large(graph), graph.constant("for_ever", np.int64(1 << 62))], "rounds")
@@ -139,14 +142,14 @@ def add_hangs():
     return graph.model("add", [vector("a"), vector("b")], [vector("sum")], "sum = a + b, and no end beyond 2.")
 
 
-def mlp():
+def mlp() -> bytes:
     """A dense network of three layers, whose rows cost a sixth when sixteen of them run together.
 
     Its weights are a formula that ONNX Runtime computes when it loads the model, so that the file stays small.
     """
     graph = Graph()
     x = "x"
-    for layer, (rows, columns) in enumerate(zip(MLP_WIDTHS, MLP_WIDTHS[1:], strict=False)):
+    for layer, (rows, columns) in enumerate(pairwise(MLP_WIDTHS)):
         count = [graph.constant(f"{name}{layer}", np.float32(at)) for name, at in (("from", 0), ("to", rows * columns))]
         numbers = graph.node("Range", [*count, graph.constant(f"step{layer}", np.float32(1))], f"numbers{layer}")
         waves = graph.node("Cos", [numbers], f"waves{layer}")
@@ -165,7 +168,7 @@ def mlp():
     )
 
 
-def echo():
+def echo() -> bytes:
     graph = Graph()
     inputs, outputs = [], []
     for name, onnx_name in DATATYPES.items():
@@ -175,7 +178,7 @@ def echo():
     return graph.model("echo", inputs, outputs, "Gives back every input as it came.")
 
 
-def echo_bf16():
+def echo_bf16() -> bytes:
     """BF16 by itself: numpy lacks it, so the checks of the others leave it out."""
     graph = Graph()
     graph.node("Identity", ["in_bf16"], "out_bf16")
@@ -190,7 +193,7 @@ states = [{ input = "sum", output = "sum_next" }]
 """
 
 
-def accumulate():
+def accumulate() -> bytes:
     """A model with a state: the sum of all that its sequence was given so far."""
     graph = Graph()
     graph.node("Add", ["sum", graph.node("ReduceSum", ["x"], "part", keepdims=1)], "sum_next")
@@ -223,13 +226,13 @@ ok = []
 """
 
 
-def marks():
+def marks() -> bytes:
     """The box around what is dark, in each of twelve fields."""
     rows, columns, side = MARKS_ROWS, MARKS_COLUMNS, MARKS_SIDE
     graph = Graph()
-    sides = graph.node("Reshape", ["image", graph.constant("sides", np.int64([rows, side, columns, side]))], "cut")
+    sides = graph.node("Reshape", ["image", graph.constant("sides", np.array([rows, side, columns, side], np.int64))], "cut")
     apart = graph.node("Transpose", [sides], "apart", perm=[0, 2, 1, 3])
-    fields = graph.node("Reshape", [apart, graph.constant("fields", np.int64([-1, side, side]))], "field")
+    fields = graph.node("Reshape", [apart, graph.constant("fields", np.array([-1, side, side], np.int64))], "field")
     darkness = graph.node("Sub", [graph.constant("white", np.float32(1)), fields], "darkness")
     is_dark = graph.node("Greater", [darkness, graph.constant("dark", np.float32(0.7))], "is_dark")
     mark = graph.node("Cast", [is_dark], "mark", to=1)  # 1 is FLOAT.
@@ -241,7 +244,7 @@ def marks():
             corners.append(graph.node("Cast", [at], f"corner_{name}{last}", to=1))
     field = [[column * side, row * side] for row in range(rows) for column in range(columns)]
     # A box ends behind its last pixel.
-    begins = graph.constant("begins", np.float32([[x, y, x + 1, y + 1] for x, y in field]))
+    begins = graph.constant("begins", np.array([[x, y, x + 1, y + 1] for x, y in field], np.float32))
     graph.node("Add", [graph.node("Concat", corners, "corners", axis=1), begins], "boxes")
     graph.node("ReduceMax", [darkness], "scores", axes=[1, 2], keepdims=0)
     return graph.model(
@@ -252,9 +255,9 @@ def marks():
     )
 
 
-def broken():
+def broken() -> bytes:
     return b"This is not an ONNX model. A node that finds it says so and serves the others.\n"
 
 
-def vector(name, datatype="FLOAT"):
+def vector(name: str, datatype: str = "FLOAT") -> ValueInfoProto:
     return tensor(name, datatype, ["n"])

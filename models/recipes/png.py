@@ -8,10 +8,12 @@ import zlib
 
 import numpy as np
 
+from .arrays import Pixels
+
 SIGNATURE = b"\x89PNG\r\n\x1a\n"
 
 
-def encode(image):
+def encode(image: Pixels) -> bytes:
     """Of [height, width], or [height, width, 3]."""
     height, width = image.shape[:2]
     colour = 0 if image.ndim == 2 else 2
@@ -20,7 +22,7 @@ def encode(image):
     return SIGNATURE + chunk(b"IHDR", head) + chunk(b"IDAT", zlib.compress(rows, 9)) + chunk(b"IEND", b"")
 
 
-def decode(data):
+def decode(data: bytes) -> Pixels:
     at, chunks = len(SIGNATURE), {}
     while at < len(data):
         length, kind = struct.unpack_from(">I4s", data, at)
@@ -31,5 +33,5 @@ def decode(data):
     return rows.reshape(height, width, 3) if colour == 2 else rows
 
 
-def chunk(kind, body):
+def chunk(kind: bytes, body: bytes) -> bytes:
     return struct.pack(">I", len(body)) + kind + body + struct.pack(">I", zlib.crc32(kind + body))

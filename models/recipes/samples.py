@@ -8,6 +8,7 @@ import json
 import numpy as np
 
 from . import parts, png, surface, tasks, vibration
+from .arrays import Bools, Integers
 from .bearings import FEATURES
 from .places import ACCURACY, SAMPLES, SERVED, Model, classify, judge, model_file, write, write_json
 
@@ -15,14 +16,14 @@ PICTURES_PER_CLASS = 20
 ROWS = 200
 
 
-def make():
+def make() -> None:
     accuracy = {surface.NAME: make_surface(), vibration.NAME: make_vibration()}
     write(ACCURACY, json.dumps(accuracy, indent=2) + "\n")
     make_add()
     tasks.make_samples()
 
 
-def make_surface():
+def make_surface() -> dict[str, int]:
     pictures, labels = surface.held_out()
     answers = classify(Model(model_file(SERVED, surface.NAME)), pictures)
     chance = np.random.default_rng(4)
@@ -44,7 +45,7 @@ def make_surface():
     return measured(answers == labels, chosen)
 
 
-def make_vibration():
+def make_vibration() -> dict[str, int]:
     features, faulty = vibration.held_out()
     features = np.array([[shortened(value) for value in row] for row in features], np.float32)
     answers = judge(Model(model_file(SERVED, vibration.NAME)), features)
@@ -61,24 +62,24 @@ def make_vibration():
     return measured(answers == faulty, chosen)
 
 
-def make_add():
+def make_add() -> None:
     # Every sum is exact in FP32, so a test may compare for equality.
-    cases = [
+    pairs = [
         ([2.0, 3.0], [5.0, 7.0]),
         ([0.5], [0.25]),
         ([1.0, -1.0, 0.0, 1e6], [-1.0, 1.0, 0.0, 0.125]),
         ([], []),
     ]
-    cases = [{"a": a, "b": b, "sum": [x + y for x, y in zip(a, b)]} for a, b in cases]
+    cases = [{"a": a, "b": b, "sum": [x + y for x, y in zip(a, b, strict=False)]} for a, b in pairs]
     write_json(SAMPLES / "add.json", {}, "cases", cases)
 
 
-def shortened(value):
+def shortened(value: np.float32) -> float:
     """Six digits say all that a sensor knows, and every JSON reader gives the same float back."""
     return float(f"{value:.6g}")
 
 
-def measured(correct, chosen):
+def measured(correct: Bools, chosen: Integers) -> dict[str, int]:
     return {
         "held_out": len(correct),
         "held_out_correct": int(correct.sum()),

@@ -8,6 +8,7 @@ import struct
 
 import numpy as np
 
+from .arrays import Doubles
 from .places import TESTED, write
 from .talk import END, TEMPLATE, VOCABULARY, following, letters
 
@@ -21,23 +22,23 @@ F32, Q8_0 = 0, 8
 NORMAL, CONTROL = 1, 3
 
 
-def make():
+def make() -> None:
     write(TESTED / NAME / f"{NAME}.gguf", file())
 
 
-def text(value):
+def text(value: str) -> bytes:
     return struct.pack("<Q", len(value.encode())) + value.encode()
 
 
-def entry(key, kind, value):
+def entry(key: str, kind: int, value: bytes) -> bytes:
     return text(key) + struct.pack("<I", kind) + value
 
 
-def number(key, value):
+def number(key: str, value: int) -> bytes:
     return entry(key, UINT32, struct.pack("<I", value))
 
 
-def entries():
+def entries() -> list[bytes]:
     tokens = [letters()[byte] for byte in range(END)] + ["<end>"]
     kinds = [NORMAL] * END + [CONTROL]
     return [
@@ -58,7 +59,7 @@ def entries():
     ]
 
 
-def tensors():
+def tensors() -> dict[str, Doubles]:
     random = np.random.default_rng(11)
     own = {ord(letter): at for at, letter in enumerate("abcdefghijklmnopqrstuvwxyz~")}
     embedding, head = np.zeros((VOCABULARY, WIDTH)), np.zeros((VOCABULARY, WIDTH))
@@ -72,7 +73,7 @@ def tensors():
     return {"token_embd": embedding, "output": head, **norms, **products}
 
 
-def quantised(rows):
+def quantised(rows: Doubles) -> bytes:
     """Blocks of 32 numbers: a scale, and 8 bits for each."""
     blocks = rows.reshape(-1, 32)
     scales = (np.abs(blocks).max(1, keepdims=True) / 127).astype("<f2")
@@ -81,7 +82,7 @@ def quantised(rows):
     return np.concatenate([scales.view(np.uint8), numbers.view(np.uint8)], 1).tobytes()
 
 
-def file():
+def file() -> bytes:
     said, placed, weights = entries(), b"", b""
     for name, values in tensors().items():
         form = Q8_0 if values.ndim > 1 else F32

@@ -1,8 +1,12 @@
 """surface-defects: which defect a machined part shows, from one 64 x 64 grey picture."""
 
+from collections.abc import Sequence
+
 import numpy as np
+from numpy.random import Generator
 
 from . import network, parts
+from .arrays import Floats, Integers, Pixels
 from .graph import Graph, tensor
 
 NAME = "surface-defects"
@@ -10,15 +14,15 @@ TRAINING_COUNT = 18_000
 HELD_OUT_COUNT = 3_000
 
 
-def held_out():
+def held_out() -> tuple[Pixels, Integers]:
     """Parts that training never sees, from a seed of their own: (pictures as bytes, class numbers)."""
     return parts.render_many(HELD_OUT_COUNT, np.random.default_rng(2))
 
 
-def make():
+def make() -> bytes:
     pictures, labels = parts.render_many(TRAINING_COUNT, np.random.default_rng(1))
     chance = np.random.default_rng(3)
-    layers = [
+    layers: list[network.Layer] = [
         network.Conv(1, 12, 5, 2, chance),
         network.Relu(),
         network.Conv(12, 24, 3, 2, chance),
@@ -44,18 +48,18 @@ def make():
     return export(layers)
 
 
-def centred(pictures):
+def centred(pictures: Pixels) -> Floats:
     """Grey values as the first convolution sees them; `export` writes the same into the graph."""
-    return (pictures.astype(np.float32) / 255 - 0.5) * 4
+    return (pictures.astype(np.float32) / 255 - 0.5) * 4  # type: ignore[return-value]  # Only numpy's stubs make it 64 bits.
 
 
-def turned(batch, chance):
+def turned(batch: Floats, chance: Generator) -> Floats:
     """A part looks no less real mirrored or turned by a quarter, so every batch is."""
-    batch = np.rot90(batch, chance.integers(4), axes=(1, 2))
+    batch = np.rot90(batch, int(chance.integers(4)), axes=(1, 2))
     return batch[:, :, ::-1] if chance.random() < 0.5 else batch
 
 
-def export(layers):
+def export(layers: Sequence[network.Layer]) -> bytes:
     graph = Graph()
     centre = graph.constant("centre", np.float32(0.5))
     gain = graph.constant("gain", np.float32(4))
@@ -74,8 +78,10 @@ def export(layers):
         x = graph.node("Relu", [x], f"relu{index}")
     mean, peak = graph.node("GlobalAveragePool", [x], "mean"), graph.node("GlobalMaxPool", [x], "peak")
     x = graph.node("Flatten", [graph.node("Concat", [mean, peak], "pooled", axis=1)], "traits", axis=1)
-    weight = graph.constant("dense_weight", layers[-1].weight)
-    x = graph.node("Gemm", [x, weight, graph.constant("dense_bias", layers[-1].bias)], "logits")
+    dense = layers[-1]
+    assert isinstance(dense, network.Dense)
+    weight = graph.constant("dense_weight", dense.weight)
+    x = graph.node("Gemm", [x, weight, graph.constant("dense_bias", dense.bias)], "logits")
     graph.node("Softmax", [x], "probabilities", axis=1)
     return graph.model(
         "surface_defects",

@@ -9,6 +9,7 @@ import json
 import numpy as np
 from onnx import TensorProto, helper, numpy_helper
 
+from .arrays import Floats, Integers
 from .graph import IR_VERSION, OPSET, tensor
 from .places import TESTED, write
 
@@ -25,7 +26,7 @@ TEMPLATE = (
 )
 
 
-def make():
+def make() -> None:
     folder = TESTED / NAME
     write(folder / "model.onnx", graph())
     write(folder / "tokenizer.json", tokenizer())
@@ -40,7 +41,7 @@ def make():
     write(folder / "tokenizer_config.json", json.dumps(marks, indent=1) + "\n")
 
 
-def following():
+def following() -> Integers:
     """What comes behind each token."""
     after = np.full(VOCABULARY, ord("a"), np.int64)
     for letter in range(ord("a"), ord("z")):
@@ -53,10 +54,10 @@ def following():
     return after
 
 
-def graph():
+def graph() -> bytes:
     random = np.random.default_rng(7)
 
-    def weights(*shape):
+    def weights(*shape: int) -> Floats:
         return random.normal(0, 0.3, shape).astype(np.float32)
 
     constants = {
@@ -97,7 +98,7 @@ def graph():
         node("Add", ["alphabet", "murmur"], ["logits"]),
     ]
     ids = [tensor(name, "INT64", ["batch", "tokens"]) for name in ("input_ids", "attention_mask")]
-    cache = ["batch", 1, "past", WIDTH]
+    cache: list[int | str] = ["batch", 1, "past", WIDTH]
     made = helper.make_graph(
         nodes,
         NAME,
@@ -111,14 +112,14 @@ def graph():
     return model.SerializeToString(deterministic=True)
 
 
-def letters():
+def letters() -> dict[int, str]:
     """The letter that byte-level tokenizers give to each byte."""
     plain = [*range(33, 127), *range(161, 173), *range(174, 256)]
     strange = [byte for byte in range(256) if byte not in plain]
     return {byte: chr(byte) for byte in plain} | {byte: chr(256 + at) for at, byte in enumerate(strange)}
 
 
-def tokenizer():
+def tokenizer() -> str:
     """As the library `tokenizers` reads it: each byte is a token."""
     letter = letters()
     bytes_ = {"type": "ByteLevel", "add_prefix_space": False, "trim_offsets": True, "use_regex": False}

@@ -4,10 +4,13 @@ Neither is trained: `color` measures, `embed` looks up. Both are small enough to
 """
 
 import json
+from collections.abc import Iterable
+from typing import TypedDict
 
 import numpy as np
 
 from . import parts, png, surface
+from .arrays import Floats, Pixels
 from .graph import Graph, tensor
 from .places import SAMPLES, SERVED, Model, model_file, write, write_json
 
@@ -76,7 +79,13 @@ normalize = true
 }
 
 
-def make():
+class Embedded(TypedDict):
+    text: str
+    tokens: int
+    embedding: list[float]
+
+
+def make() -> None:
     for name, text in SETTINGS.items():
         write(SERVED / name / "model.toml", text)
     write(model_file(SERVED, COLOR), color())
@@ -84,7 +93,7 @@ def make():
     write(SERVED / EMBED / "tokenizer.json", tokenizer())
 
 
-def color():
+def color() -> bytes:
     graph = Graph()
     light = graph.node("ReduceMean", ["image"], "light", axes=[2, 3], keepdims=0)
     graph.node("Mul", [light, graph.constant("gain", np.float32(GAIN))], "logits")
@@ -96,13 +105,13 @@ def color():
     )
 
 
-def vocabulary():
+def vocabulary() -> dict[str, int]:
     """Token ids by word. The first two are those of tokenizers: filling, and what is no word of ours."""
     words = ["[PAD]", "[UNK]", ",", "."] + FILLERS.split() + " ".join(TOPICS.values()).split()
     return {word: index for index, word in enumerate(dict.fromkeys(words))}
 
 
-def table():
+def table() -> Floats:
     """A vector for each token: its topic's direction and a little of its own."""
     vectors = np.zeros((len(vocabulary()), DIMENSIONS), np.float32)
     for word, index in vocabulary().items():
@@ -114,7 +123,7 @@ def table():
     return np.round(vectors, 4).astype(np.float32)
 
 
-def embed():
+def embed() -> bytes:
     graph = Graph()
     found = graph.node("Gather", [graph.constant("table", table()), "input_ids"], "found", axis=0)
     mask = graph.node("Cast", ["attention_mask"], "mask", to=1)  # 1 is FLOAT.
@@ -128,7 +137,7 @@ def embed():
     )
 
 
-def tokenizer():
+def tokenizer() -> str:
     """As the library `tokenizers` reads it: lower case, words and punctuation apart, a number for each."""
     special = {"single_word": False, "lstrip": False, "rstrip": False, "normalized": False, "special": True}
     document = {
@@ -145,13 +154,13 @@ def tokenizer():
     return json.dumps(document, indent=1) + "\n"
 
 
-def tokens(text):
+def tokens(text: str) -> list[int]:
     """What the tokenizer makes of our sample texts."""
     words = text.lower().replace(",", " , ").split()
     return [vocabulary().get(word, 1) for word in words]
 
 
-def make_samples():
+def make_samples() -> None:
     pictures = []
     for name, picture in drawn().items():
         write(SAMPLES / COLOR / f"{name}.png", png.encode(picture))
@@ -160,7 +169,7 @@ def make_samples():
     write_json(SAMPLES / "embed.json", {"dimensions": DIMENSIONS}, "texts", embedded(TEXTS))
 
 
-def drawn():
+def drawn() -> dict[str, Pixels]:
     """A plain part of each colour, and a green one with a red mark, under uneven light."""
     light = np.linspace(0.8, 1.1, COLOR_SIZE)[:, None, None]
     plain = {
@@ -172,7 +181,7 @@ def drawn():
     return {**plain, "green-marked": marked}
 
 
-def judged(picture):
+def judged(picture: Pixels) -> dict[str, str | float]:
     """What `color` says, and the word."""
     image = (picture.astype(np.float32) / 255).transpose(2, 0, 1)[None]
     logits = Model(model_file(SERVED, COLOR)).run(image=image)["logits"][0].astype(float)
@@ -184,9 +193,9 @@ def judged(picture):
     return {"label": label, "score": round(float(shares[best]), 4), "verdict": verdict}
 
 
-def embedded(texts):
+def embedded(texts: Iterable[str]) -> list[Embedded]:
     model = Model(model_file(SERVED, EMBED))
-    rows = []
+    rows: list[Embedded] = []
     for text in texts:
         ids = np.array([tokens(text)])
         vector = model.run(input_ids=ids, attention_mask=np.ones_like(ids))["last_hidden_state"][0].mean(0)

@@ -1,8 +1,11 @@
 """vibration-anomaly: whether a bearing has begun to fail, from sixteen numbers about its vibration."""
 
+from collections.abc import Sequence
+
 import numpy as np
 
 from . import network
+from .arrays import Bools, Floats
 from .bearings import FEATURES, measure_many
 from .graph import Graph, tensor
 
@@ -11,16 +14,16 @@ TRAINING_COUNT = 8_000
 HELD_OUT_COUNT = 4_000
 
 
-def held_out():
+def held_out() -> tuple[Floats, Bools]:
     """Bearings that training never sees, from a seed of their own: (features, whether faulty)."""
     return measure_many(HELD_OUT_COUNT, np.random.default_rng(12))
 
 
-def make():
+def make() -> bytes:
     features, faulty = measure_many(TRAINING_COUNT, np.random.default_rng(11))
     centre, spread = features.mean(0), features.std(0)
     chance = np.random.default_rng(13)
-    layers = [
+    layers: list[network.Layer] = [
         network.Dense(len(FEATURES), 32, chance),
         network.Relu(),
         network.Dense(32, 16, chance),
@@ -40,7 +43,7 @@ def make():
     return export(layers, centre, spread)
 
 
-def export(layers, centre, spread):
+def export(layers: Sequence[network.Layer], centre: Floats, spread: Floats) -> bytes:
     graph = Graph()
     x = graph.node("Sub", ["features", graph.constant("centre", centre)], "centred")
     x = graph.node("Div", [x, graph.constant("spread", spread)], "scaled")
