@@ -14,7 +14,7 @@ import time
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests/compat"))
 
-from floor import BINARY, free_port, get, surroundings  # noqa: E402
+from floor import BINARY, free_port, get, surroundings  # noqa: E402  # Found by the path above.
 
 PATIENCE_S = 40
 

@@ -102,7 +102,7 @@ def test_several_members_divide_one_folder_and_take_over_from_a_dead_one(tmp_pat
             members.enter_context(contextlib.closing(Member(tmp_path / name, [broker], name))) for name in ["press", "weld"]
         ]
         dropped = itertools.count()
-        results = lambda: {int(path.name.split(".")[0]) for path in sums.glob(f"*{RESULT}")}  # noqa: E731
+        results = lambda: {int(path.name.split(".")[0]) for path in sums.glob(f"*{RESULT}")}
 
         def drop(count):
             for number in itertools.islice(dropped, count):

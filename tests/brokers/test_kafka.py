@@ -43,8 +43,8 @@ class Asker:
 
     def ask(self, name, body, **headers):
         asked = {"kafka_replyTopic": self.topic, "kafka_correlationId": name, **headers}
-        headers = [(header, value.encode()) for header, value in asked.items() if value]
-        self.producer.produce(TOPIC, body, key=name, headers=headers)
+        encoded = [(header, value.encode()) for header, value in asked.items() if value]
+        self.producer.produce(TOPIC, body, key=name, headers=encoded)
         self.producer.poll(0)
 
     def listen(self):
@@ -70,16 +70,17 @@ def test_a_thousand_requests_outlive_their_broker(kafka, press):
         kafka.end(signal.SIGKILL)
         press.until(lambda: not press.broker("mes")["connected"])
         kafka.start().listens()
+        again_at = time.monotonic() + 60
 
         def answered():
+            nonlocal again_at
             missing = [number for number in range(REQUESTS) if f"part-{number}" not in asker.heard]
-            if missing and time.monotonic() > answered.again_at:
-                answered.again_at = time.monotonic() + 30
+            if missing and time.monotonic() > again_at:
+                again_at = time.monotonic() + 30
                 for number in missing:
                     asker.ask(f"part-{number}", add(number, 1))
             return not missing
 
-        answered.again_at = time.monotonic() + 60
         press.until(answered, patience=150)
         assert all(sum_of(asker.heard[f"part-{number}"][1]) == number + 1 for number in range(REQUESTS))
         assert press.stored() == REQUESTS

@@ -44,6 +44,7 @@ class Sender:
 
     def __init__(self, port, name, *topics, version=mqtt.MQTTv5):
         self.heard, self.topics = [], topics
+        self.subscribed = threading.Event()
         self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, name, protocol=version,
                                   **({} if version == mqtt.MQTTv5 else {"clean_session": False}))  # fmt: skip
         self.client.username_pw_set(USER, PASSWORD)
@@ -51,7 +52,6 @@ class Sender:
         self.client.on_subscribe = lambda *_: self.subscribed.set()
         self.client.on_message = lambda _client, _data, message: self.heard.append(message)
         self.client.reconnect_delay_set(1, 1)
-        self.subscribed = threading.Event()
         kept = {}
         if version == mqtt.MQTTv5:
             properties = Properties(PacketTypes.CONNECT)
@@ -79,7 +79,7 @@ class Sender:
 
 def test_a_thousand_requests_outlive_their_broker(mosquitto, press):
     sender = Sender(mosquitto.port, "mes", "mes/answers")
-    answers = lambda: {message.properties.CorrelationData: message.payload for message in list(sender.heard)}  # noqa: E731
+    answers = lambda: {message.properties.CorrelationData: message.payload for message in list(sender.heard)}
     for number in range(REQUESTS):
         sender.ask(add(number, 1), answer_to="mes/answers", correlation=b"part-%d" % number)
     press.until(lambda: len(answers()) > REQUESTS // 4)
@@ -87,18 +87,19 @@ def test_a_thousand_requests_outlive_their_broker(mosquitto, press):
     time.sleep(2)
     assert not press.broker("line")["connected"]
     mosquitto.start().listens()
+    again_at = time.monotonic() + 10
 
     # Whoever gets no answer asks again: Mosquitto confirms what it has not written yet.
     def answered():
+        nonlocal again_at
         missing = [number for number in range(REQUESTS) if b"part-%d" % number not in answers()]
         now = time.monotonic()
-        if missing and now > answered.again_at:
-            answered.again_at = now + 10
+        if missing and now > again_at:
+            again_at = now + 10
             for number in missing:
                 sender.ask(add(number, 1), answer_to="mes/answers", correlation=b"part-%d" % number)
         return not missing
 
-    answered.again_at = time.monotonic() + 10
     press.until(answered, patience=90)
     for number in range(REQUESTS):
         assert sum_of(answers()[b"part-%d" % number]) == number + 1
@@ -132,7 +133,7 @@ def test_clients_and_brokers_of_before_are_answered_on_a_topic_of_the_plant(mosq
     assert sum_of(answer) == 42 and json.loads(answer)["id"] == "part-7"
     assert heard[topics[1]].payload == b"online" and heard[topics[1]].retain
     press.kill()
-    press_is_off = lambda: sender.heard[-1].payload == b"offline"  # noqa: E731
+    press_is_off = lambda: sender.heard[-1].payload == b"offline"
     deadline = time.monotonic() + 30
     while not press_is_off():
         assert time.monotonic() < deadline

@@ -24,7 +24,7 @@ def server(request, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def press(server, tmp_path_factory):
-    broker = {"name": "mes", "kind": "redis", "url": f"redis://{USER}@127.0.0.1:{server.port}", "model": "add"}
+    broker: dict = {"name": "mes", "kind": "redis", "url": f"redis://{USER}@127.0.0.1:{server.port}", "model": "add"}
     broker |= {"password_file": str(server.password_file)}
     secure = broker | {"name": "secure", "url": f"rediss://{USER}@127.0.0.1:{server.tls_port}/0", "stream": "secure"}
     secure |= {"ca_file": str(server.certificate), "answers_max": 100}
@@ -92,7 +92,7 @@ def test_what_a_dead_member_had_taken_is_done_by_another(server, press):
             *ids, _taken = step.execute()
         assert plant.xpending("secure", STREAM)["pending"] == 3
         plant.xclaim("secure", STREAM, "weld", 0, ids, idle=120_000)
-        answers = lambda: {answer[b"id"]: answer for _, answer in plant.xrange("secure.results")}  # noqa: E731
+        answers = lambda: {answer[b"id"]: answer for _, answer in plant.xrange("secure.results")}
         told = press.until(lambda: len(answers()) == 3 and answers())
         assert [sum_of(told[id][b"body"]) for id in ids] == [5, 6, 7]
         press.until(lambda: plant.xpending("secure", STREAM)["pending"] == 0)
@@ -107,7 +107,7 @@ def test_whoever_sends_nonsense_is_told_and_holds_up_nobody(server, press):
         plant.xadd(STREAM, {"id": "odd", b"\xff": b"\xff", "reply_to": "clumsy", "body": "nonsense"})
         plant.xadd(STREAM, {"id": "bare", "reply_to": "clumsy", "data": add(1, 1)})
         plant.xadd(STREAM, {"id": "good", "reply_to": "clumsy", "body": add(1, 2)})
-        answers = lambda: {answer[b"id"]: answer for _, answer in plant.xrange("clumsy")}  # noqa: E731
+        answers = lambda: {answer[b"id"]: answer for _, answer in plant.xrange("clumsy")}
         told = press.until(lambda: len(answers()) == 3 and answers())
         assert [told[id][b"status"] for id in [b"odd", b"bare", b"good"]] == [b"400", b"400", b"200"]
         assert "error" in json.loads(told[b"odd"][b"body"])

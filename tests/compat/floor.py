@@ -80,10 +80,10 @@ class Floor:
         environment |= {"LINESIDE__JOBS__DISK_FREE_PERCENT": "0", "LINESIDE__JOBS__WEBHOOK_HOSTS": "127.0.0.1"}
         arguments = ["--data-dir", self.home / name, "--models", self.models]
         arguments += ["--listen", f"127.0.0.1:{free_port()}", "--http", f"127.0.0.1:{http}", "--no-mdns"]
-        log = open(self.home / f"{name}.log", "w")
-        process = subprocess.Popen(
-            [BINARY, *command, *arguments], stdout=log, stderr=subprocess.STDOUT, env=environment, start_new_session=True
-        )
+        with open(self.home / f"{name}.log", "w") as log:
+            process = subprocess.Popen(
+                [BINARY, *command, *arguments], stdout=log, stderr=subprocess.STDOUT, env=environment, start_new_session=True
+            )
         self.processes[name] = process
         self.until(lambda: get(http, "/livez") is not None, process)
 

@@ -5,7 +5,6 @@ import io
 import json
 import queue
 import threading
-
 import time
 
 import openai

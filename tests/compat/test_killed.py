@@ -30,7 +30,7 @@ def test_a_node_is_killed_and_no_client_notices(floor):
     floor.until(lambda: failures or min(answers) >= 50)
     floor.kill("weld")
     after = [count + 100 for count in answers]
-    floor.until(lambda: failures or (floor.alive() == 2 and all(a >= b for a, b in zip(answers, after))))
+    floor.until(lambda: failures or (floor.alive() == 2 and all(a >= b for a, b in zip(answers, after, strict=False))))
     watched = threading.Thread(target=until_watched, args=(watcher, "weld"))
     watched.start()
     watched.join(timeout=20)

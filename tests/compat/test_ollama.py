@@ -39,7 +39,7 @@ def test_messages_and_prompts_are_answered(client):
 
 
 def test_an_answer_has_the_form_that_is_asked_for(client):
-    schema = {"type": "object", "properties": {"part": {"enum": ["lid", "gear"]}}, "required": ["part"]}
+    schema: dict = {"type": "object", "properties": {"part": {"enum": ["lid", "gear"]}}, "required": ["part"]}
     schema |= {"additionalProperties": False}
     answer = client.chat("talk", messages=QUESTION, format=schema)
     assert json.loads(answer.message.content)["part"] in ["lid", "gear"]
@@ -47,7 +47,7 @@ def test_an_answer_has_the_form_that_is_asked_for(client):
 
 
 def test_messages_with_calls_of_tools_and_their_results_are_read(client):
-    def look(part: str) -> str:
+    def look(part: str) -> str:  # type: ignore[empty-body]  # The client describes it; nobody calls it.
         """Looks at a part."""
 
     call = {"function": {"name": "look", "arguments": {"part": "lid"}}}

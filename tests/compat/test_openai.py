@@ -11,7 +11,7 @@ import pytest
 ALPHABET = "abcdefghijklmnopqrstuvwxyz"
 
 
-class Report(pydantic.BaseModel, extra="forbid"):
+class Report(pydantic.BaseModel, extra="forbid"):  # type: ignore[call-arg]  # mypy runs without pydantic.
     part: Literal["lid", "gear"]
     count: Literal[1, 2, 3]
     scratched: bool
@@ -149,13 +149,14 @@ def test_calls_of_tools_are_streamed(client):
 
 def test_what_a_language_model_cannot_do_is_told(client):
     question = [{"role": "user", "content": "What comes?"}]
-    for options, words in [
+    cases: list[tuple[dict, str]] = [
         ({"max_tokens": 100_000}, "has room for"),
         ({"messages": [{"role": "robot", "content": "x"}]}, "no role"),
         ({"messages": [{"role": "tool", "content": "x"}]}, "talk calls no tools"),
         ({"model": "embed"}, "no language model"),
         ({"response_format": {"type": "json_schema", "json_schema": {"name": "x", "schema": {"type": "x"}}}}, "schema"),
         ({"tools": [TOOL], "tool_choice": "required"}, "calls no tools"),
-    ]:
+    ]
+    for options, words in cases:
         with pytest.raises(openai.BadRequestError, match=words):
             client.chat.completions.create(**{"model": "talk", "messages": question} | options)

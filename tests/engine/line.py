@@ -13,7 +13,7 @@ import time
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests/compat"))
 
-from floor import BINARY, PATIENCE_S, Floor, free_port, get, surroundings  # noqa: E402, F401
+from floor import BINARY, PATIENCE_S, Floor, free_port, get, surroundings  # noqa: E402  # Found by the path above.
 
 ADD = "/v2/models/add/infer"
 
@@ -64,7 +64,7 @@ class Line(Floor):
 
     def status(self):
         """What `lineside status` tells. It fails while something is wrong."""
-        command = [BINARY, "status", "--data-dir", self.home / next(iter(self.processes))]
+        command: list[str | pathlib.Path] = [BINARY, "status", "--data-dir", self.home / next(iter(self.processes))]
         return subprocess.run(command, capture_output=True, text=True, env=surroundings(), timeout=PATIENCE_S).stdout
 
     def copies(self):
@@ -119,7 +119,7 @@ class Line(Floor):
 
         def look():
             with concurrent.futures.ThreadPoolExecutor(8) as threads:
-                for job, document in zip(list(left), threads.map(lambda job: self.job(name, job), list(left))):
+                for job, document in zip(list(left), threads.map(lambda job: self.job(name, job), list(left)), strict=False):
                     if document and document["completed_at"]:
                         found[job] = document
                         left.remove(job)
@@ -145,8 +145,8 @@ def until(state, logs, patience=PATIENCE_S):
 
 def add(*values):
     """A request that adds 1 to some numbers."""
-    inputs = [("a", list(values)), ("b", [1.0] * len(values))]
-    inputs = [{"name": name, "datatype": "FP32", "shape": [len(data)], "data": data} for name, data in inputs]
+    addends = [("a", list(values)), ("b", [1.0] * len(values))]
+    inputs = [{"name": name, "datatype": "FP32", "shape": [len(data)], "data": data} for name, data in addends]
     return json.dumps({"inputs": inputs})
 
 

@@ -102,13 +102,13 @@ def test_machines_are_rolled_out_one_after_the_other(network: Network, tmp_path:
     before = [machine.process() for machine in machines]
     stopped = network.rollout(new, names)
     assert stopped.returncode == 1 and "stopped at south, machine 2 of 3" in stopped.stderr
-    assert [machine.process() == process for machine, process in zip(machines, before)] == [False, True, True]
+    assert [machine.process() == process for machine, process in zip(machines, before, strict=False)] == [False, True, True]
 
     south.run("sed -i '$d' /etc/lineside/lineside.toml")
     before = [machine.process() for machine in machines]
     done = network.rollout(new, names)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert [machine.process() == process for machine, process in zip(machines, before)] == [True, False, False]
+    assert [machine.process() == process for machine, process in zip(machines, before, strict=False)] == [True, False, False]
     eventually(lambda: east.alive() == 3)
 
 

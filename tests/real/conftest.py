@@ -10,7 +10,7 @@ import pytest
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests/compat"))
 
-from wire import Node  # noqa: E402
+from wire import Node  # noqa: E402  # Found by the path above.
 
 
 @pytest.fixture(scope="session")

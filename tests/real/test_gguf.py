@@ -13,7 +13,7 @@ from wire import Node
 
 # Kinds of files: what they are written with, and how far a logarithm of a probability may be from llama.cpp's. Whole numbers
 # are multiplied in another order and with other roundings there, which random weights magnify.
-KINDS = {
+KINDS: dict[str, tuple[dict, float]] = {
     "llama": ({"family": "llama", "pre": "smollm"}, 0.002),
     "llama-3": ({"family": "llama", "pre": "llama-bpe", "rope_freqs": 1, "rope__freq_base": 500000.0}, 0.002),
     "llama-2": ({"family": "llama", "pre": "llama", "rope__scaling__type": "linear", "rope__scaling__factor": 4.0}, 0.002),

@@ -58,7 +58,7 @@ class Line(Floor):
         self.until(lambda: self.serving() == set(NODES), patience=3 * PATIENCE_S)
 
     def launch(self, name, role, *arguments):
-        arguments = [*arguments, "--data-dir", self.home / name, "--listen", f"127.0.0.1:{free_port()}", "--no-mdns"]
+        arguments = (*arguments, "--data-dir", self.home / name, "--listen", f"127.0.0.1:{free_port()}", "--no-mdns")
         with open(self.home / f"{name}.log", "w") as log:
             self.processes[name] = subprocess.Popen(
                 [BINARY, role, "--name", name, *arguments],

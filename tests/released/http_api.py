@@ -66,7 +66,7 @@ def rpc(call: dict[str, Any]) -> Request:
 
 def inferences(root: Path, add: dict[str, Any]) -> Iterator[Case]:
     rows = json.loads((root / "rows.json").read_text())
-    features = infer_body(("features", [len(rows), 16], sum(rows, [])))
+    features = infer_body(("features", [len(rows), 16], [value for row in rows for value in row]))
     classes = {**features, "outputs": [{"name": "score", "parameters": {"classification": 1}}]}
     picture = (root / "part.png").read_bytes()
     head = b'--x\r\nContent-Disposition: form-data; name="image"; filename="part.png"\r\n\r\n'
