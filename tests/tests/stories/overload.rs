@@ -10,16 +10,19 @@ use std::{
     time::Duration,
 };
 
-use lineside_tests::{Addends, Floor, Http, Load, PATIENCE, PATIENTLY, Plan, add_by_http, eventually};
+use lineside_tests::{Addends, Floor, Http, PATIENCE, PATIENTLY, Plan, add_by_http, eventually};
 use serde_json::json;
 use tokio::{
     task::JoinSet,
-    time::{Instant, interval, sleep},
+    time::{Instant, sleep},
 };
 
 /// About as long as one call takes on a core of its own; and the rounds of the model that this is.
 const CALL: Duration = Duration::from_millis(20);
 const ROUNDS: u32 = 500;
+
+/// How long an overload lasts: some four seconds on idle cores.
+const REFUSALS: usize = 800;
 
 const MODELS: [&str; 1] = ["slow-add"];
 
@@ -82,20 +85,32 @@ impl Gateway {
         outcome
     }
 
-    /// Asks so many times a second, whatever comes back; gives all that did.
-    async fn offer(&self, per_second: f64, time: Duration, priority: fn(u64) -> u8) -> Vec<Outcome> {
-        let mut ticks = interval(Duration::from_secs_f64(1.0 / per_second));
-        let begun = Instant::now();
+    /// Asks three times for each answer, until many were refused. That is three times too much however fast the machine is at
+    /// each moment, which no rate is that was measured before.
+    async fn overload(&self, priority: fn(usize) -> u8) -> Vec<Outcome> {
+        let mut outcomes = Vec::new();
         let mut asked = JoinSet::new();
-        let mut number = 0;
-        while begun.elapsed() < time {
-            ticks.tick().await;
-            let gateway = self.clone();
-            let priority = priority(number);
-            number += 1;
-            asked.spawn(async move { gateway.ask(priority, &[HASTILY]).await });
+        let mut refused = 0;
+        let mut due = 0;
+        while refused < REFUSALS {
+            assert!(
+                outcomes.len() < 3 * REFUSALS,
+                "it is no overload: {refused} of {} refused",
+                outcomes.len()
+            );
+            // One at the beginning, and where all were refused.
+            for _ in 0..due.max(usize::from(asked.is_empty())) {
+                let gateway = self.clone();
+                let priority = priority(outcomes.len() + asked.len());
+                asked.spawn(async move { gateway.ask(priority, &[HASTILY]).await });
+            }
+            let outcome = asked.join_next().await.unwrap().unwrap();
+            due = if outcome.is_answered() { 3 } else { 0 };
+            refused += usize::from(outcome.status == 503);
+            outcomes.push(outcome);
         }
-        asked.join_all().await
+        outcomes.extend(asked.join_all().await);
+        outcomes
     }
 }
 
@@ -104,19 +119,6 @@ async fn two_nodes(mut floor: Floor, node: impl Fn(Plan) -> Plan, gateway: Plan)
     fs::write(floor.models().join("slow-add/model.toml"), "[queue]\npriority_levels = 3\n").unwrap();
     floor.start_all([gateway, node(Plan::node("press")), node(Plan::node("weld"))]).await;
     floor
-}
-
-/// Answers a second that callers get who wait for each, as this machine is now.
-async fn capacity(floor: &Floor) -> f64 {
-    let load = Load::of_slow_adds(floor.member("gateway").http_address(), 6, CALL);
-    load.answers(20).await;
-    let begun = Instant::now();
-    let before = load.tally().answered;
-    sleep(Duration::from_secs(2)).await;
-    let answered = u32::try_from(load.tally().answered - before).unwrap();
-    let capacity = f64::from(answered) / begun.elapsed().as_secs_f64();
-    load.end().await.assert_nothing_lost();
-    capacity.max(1.0)
 }
 
 fn share(outcomes: &[Outcome], which: impl Fn(&Outcome) -> bool) -> f64 {
@@ -154,24 +156,21 @@ fn assert_refused_at_once(outcomes: &[Outcome]) {
 async fn three_times_too_much_is_refused_at_once_and_forgotten_within_ten_seconds() {
     let floor = two_nodes(Floor::alone(&MODELS).await, |plan| plan, Plan::gateway("gateway")).await;
     let gateway = Gateway::of(&floor);
-    let capacity = capacity(&floor).await;
-    let normal = async |time| gateway.offer(0.3 * capacity, time, |_| 0).await;
-    let before = normal(Duration::from_secs(3)).await;
-    let good = share(&before, Outcome::is_answered);
-
-    let during = gateway.offer(3.0 * capacity, Duration::from_secs(6), |_| 0).await;
+    let during = gateway.overload(|_| 0).await;
     let ended = Instant::now();
-    assert!(0.3 < share(&during, |outcome| outcome.status == 503), "it was no overload");
     assert!(0.05 < share(&during, Outcome::is_answered), "it does what it can");
     assert_refused_at_once(&during);
     assert!(attempts_each(&during) <= 1.15, "{} tries each", attempts_each(&during));
 
-    loop {
-        let after = normal(Duration::from_secs(2)).await;
-        if 0.95 * good <= share(&after, Outcome::is_answered) {
-            break;
-        }
-        assert!(ended.elapsed() < Duration::from_secs(10), "it does not recover: {after:?}");
+    // One caller is half of what two nodes can do.
+    let mut in_a_row = 0;
+    while in_a_row < 50 {
+        let after = gateway.ask(0, &[HASTILY]).await;
+        assert!(
+            after.is_answered() || ended.elapsed() < Duration::from_secs(10),
+            "it does not recover: {after:?}"
+        );
+        in_a_row = if after.is_answered() { in_a_row + 1 } else { 0 };
     }
 }
 
@@ -179,9 +178,7 @@ async fn three_times_too_much_is_refused_at_once_and_forgotten_within_ten_second
 async fn the_lowest_priority_goes_first() {
     let floor = two_nodes(Floor::alone(&MODELS).await, |plan| plan, Plan::gateway("gateway")).await;
     let gateway = Gateway::of(&floor);
-    let capacity = capacity(&floor).await;
-    let of = |number: u64| if number.is_multiple_of(8) { 1 } else { 3 };
-    let outcomes = gateway.offer(3.0 * capacity, Duration::from_secs(6), of).await;
+    let outcomes = gateway.overload(|number| if number.is_multiple_of(8) { 1 } else { 3 }).await;
 
     let (high, low): (Vec<_>, Vec<_>) = outcomes.iter().copied().partition(|outcome| outcome.priority == 1);
     let refused = |outcomes: &[Outcome]| share(outcomes, |outcome| !outcome.is_answered());
