@@ -3,7 +3,6 @@
 use std::{
     fmt::Display,
     io::{IsTerminal as _, Write as _},
-    process::ExitCode,
 };
 
 use lineside_member::{FailureKind, MemberError, reasons};
@@ -26,13 +25,15 @@ pub(crate) enum Exit {
     Config,
 }
 
-impl From<Exit> for ExitCode {
-    fn from(exit: Exit) -> Self {
-        Self::from(exit.number())
-    }
-}
-
 impl Exit {
+    /// Ends the process by `_exit`. `exit` would run the destructors of ONNX Runtime's statics, and a thread that still loads or
+    /// runs a model, as after a start that failed or a second ctrl-C, would crash on them.
+    pub(crate) fn end_process(self) -> ! {
+        // Whoever read it may have gone.
+        let _unread = std::io::stdout().flush();
+        signal_hook::low_level::exit(self.number().into())
+    }
+
     /// What the shell sees.
     pub(crate) const fn number(self) -> u8 {
         match self {

@@ -9,20 +9,18 @@ mod lab;
 mod log;
 mod output;
 
-use std::process::ExitCode;
-
 use lineside_member::{self as member, config};
 
 /// A tenth less CPU per request than the system's allocator, and no slow growth where threads free what others took.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-fn main() -> ExitCode {
+fn main() -> ! {
     match args::Cli::read().run() {
-        Ok(exit) => exit.into(),
+        Ok(exit) => exit.end_process(),
         Err(failure) => {
             failure.print();
-            failure.exit.into()
+            failure.exit.end_process()
         }
     }
 }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use lineside_certs::{IDENTITY_DIRECTORY, Identity, Subject};
-use lineside_tests::{Ended, Floor, Plan};
+use lineside_tests::{Ended, Floor, PATIENCE, Plan};
 use lineside_wire::Role;
 
 const FAILURE: i32 = 1;
@@ -159,4 +159,20 @@ async fn a_full_disk_at_the_start_is_named_and_leaves_the_identity_whole() {
 
     // With room again it starts as if nothing had been.
     floor.start_all([plan]).await;
+}
+
+#[tokio::test]
+async fn a_start_that_fails_while_models_load_ends_with_its_error_and_no_crash() {
+    let mut floor = Floor::empty(&["add", "color", "embed", "slow-add"]).await;
+    let plan = Plan::up("press");
+    // The models have had their trials then, and are opened at once.
+    floor.start_all([plan.clone()]).await;
+    floor.member("press").terminate();
+    floor.member_mut("press").ended(PATIENCE).await;
+    // The last thing that a start writes.
+    fs::create_dir(floor.path("press").join("run/address")).unwrap();
+    // The loader is at another point each time.
+    for _ in 0..10 {
+        floor.fails(plan.clone()).await.assert_failed(FAILURE, &["cannot write to"]);
+    }
 }
