@@ -65,6 +65,9 @@ def test_texts_become_vectors(client):
     answer = client.embed("embed", input=texts)
     assert len(answer.embeddings) == 2 and answer.prompt_eval_count > 0
     assert client.embeddings("embed", prompt=texts[0]).embedding == pytest.approx(answer.embeddings[0], abs=1e-6)
+    assert len(client.embed("embed", input="weld " * 1000).embeddings) == 1
+    with pytest.raises(ollama.ResponseError, match="tokens that the model reads"):
+        client.embed("embed", input="weld " * 1000, truncate=False)
 
 
 @pytest.mark.parametrize(

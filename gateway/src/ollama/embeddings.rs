@@ -9,7 +9,11 @@ use tokio::time::Instant;
 
 use super::{named, read};
 use crate::{
-    answer::Answer, errors::Refusal, oip::invalid, openai::Vectors, request_context::RequestContext,
+    answer::Answer,
+    errors::Refusal,
+    oip::invalid,
+    openai::{EmbedOptions, Vectors},
+    request_context::RequestContext,
 };
 
 #[derive(Deserialize)]
@@ -19,6 +23,7 @@ struct Request<'a> {
     #[serde(borrow)]
     input: &'a RawValue,
     dimensions: Option<u32>,
+    truncate: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -53,8 +58,8 @@ pub(crate) struct Embedding {
 pub(super) async fn embed(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
     let begun = Instant::now();
     let (body, room) = ctx.json().await?;
-    let Request { model, input, dimensions } = read(&body)?;
-    let vectors = Vectors::of(ctx, room, named(&model), input, dimensions).await?;
+    let Request { model, input, dimensions, truncate } = read(&body)?;
+    let vectors = Vectors::of(ctx, room, named(&model), input, EmbedOptions { dimensions, truncate }).await?;
     let (embeddings, tokens) = vectors.numbers()?;
     let total_duration = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
     let answer =
@@ -68,7 +73,7 @@ pub(super) async fn embed_one(ctx: &mut RequestContext<'_, '_>) -> Result<Answer
     if !prompt.get().starts_with('"') {
         return Err(invalid("prompt must be a text: /api/embed takes several").into());
     }
-    let vectors = Vectors::of(ctx, room, named(&model), prompt, None).await?;
+    let vectors = Vectors::of(ctx, room, named(&model), prompt, EmbedOptions::default()).await?;
     let embedding = vectors.numbers()?.0.pop().unwrap_or_default();
     vectors.answer(&Embedding { embedding })
 }

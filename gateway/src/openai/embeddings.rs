@@ -54,7 +54,8 @@ pub(crate) async fn embeddings(ctx: &mut RequestContext<'_, '_>) -> Result<Answe
     })?;
     let encoding = encoding(request.encoding_format.as_deref())?;
     let name = request.model.as_ref();
-    let vectors = Vectors::of(ctx, room, (name, None), request.input, request.dimensions).await?;
+    let options = EmbedOptions { dimensions: request.dimensions, truncate: None };
+    let vectors = Vectors::of(ctx, room, (name, None), request.input, options).await?;
     match written(&vectors, name, encoding) {
         Ok(json) => vectors.written(json),
         Err(fault) => Err(vectors.done.refused(fault)),
@@ -74,9 +75,9 @@ impl Vectors {
         mut room: Reserved,
         (name, version): (&str, Option<&str>),
         input: &RawValue,
-        dimensions: Option<u32>,
+        options: EmbedOptions,
     ) -> Result<Self, Refusal> {
-        let parameters = parameters(dimensions)?;
+        let parameters = options.parameters()?;
         ctx.may(Permission::Infer, Some(name))?;
         let models = ctx.cluster().models();
         let found = task::find(&models, name, version, Task::Embed)?;
@@ -150,15 +151,27 @@ fn encoding(format: Option<&str>) -> Result<Encoding, Fault> {
     }
 }
 
-fn parameters(dimensions: Option<u32>) -> Result<Parameters, Fault> {
-    match dimensions {
-        Some(dimensions) if !(1..=DIMENSIONS_MAX).contains(&dimensions) => {
-            Err(invalid(format!("dimensions must be a whole number from 1 to {DIMENSIONS_MAX}")))
+/// What a request says beside its texts.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct EmbedOptions {
+    pub(crate) dimensions: Option<u32>,
+    /// Whether a text that is too long for the model is cut, or refused.
+    pub(crate) truncate: Option<bool>,
+}
+
+impl EmbedOptions {
+    fn parameters(self) -> Result<Parameters, Fault> {
+        let mut parameters = Parameters::new();
+        if let Some(dimensions) = self.dimensions {
+            if !(1..=DIMENSIONS_MAX).contains(&dimensions) {
+                return Err(invalid(format!("dimensions must be a whole number from 1 to {DIMENSIONS_MAX}")));
+            }
+            parameters.insert("dimensions".to_owned(), Parameter::Integer(dimensions.into()));
         }
-        Some(dimensions) => {
-            Ok(Parameters::from([("dimensions".to_owned(), Parameter::Integer(dimensions.into()))]))
+        if let Some(truncate) = self.truncate {
+            parameters.insert("truncate".to_owned(), Parameter::Bool(truncate));
         }
-        None => Ok(Parameters::new()),
+        Ok(parameters)
     }
 }
 

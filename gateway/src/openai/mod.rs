@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use crate::{answer::Answer, auth::Permission, errors::Refusal, oip, request_context::RequestContext};
 
-pub(crate) use embeddings::{Embeddings, Vectors, embeddings};
+pub(crate) use embeddings::{EmbedOptions, Embeddings, Vectors, embeddings};
 pub(crate) use errors::{Body as ErrorBody, error_body, is_ours};
 pub(crate) use input::ITEMS_MAX;
 pub(crate) use texts::{ChatCompletion, Completion, chat, complete};

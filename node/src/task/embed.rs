@@ -8,7 +8,8 @@ mod sentence_transformers;
 
 use bytes::Bytes;
 use lineside_wire::{
-    Datatype, Fault, FaultCode, InferParams, Limits, ModelName, Task, Tensor, TensorSpec, bytes_elements,
+    Datatype, Fault, FaultCode, InferParams, Limits, ModelName, Parameter, Task, Tensor, TensorSpec,
+    bytes_elements,
 };
 
 use super::{
@@ -18,7 +19,7 @@ use super::{
     numbers::floats,
     only_input,
     pooling::{groups, normalize, pool},
-    tokenizer::{TOKENIZER_BYTES_MAX, TextTokenizer},
+    tokenizer::{Overflow, TOKENIZER_BYTES_MAX, TextTokenizer},
     wanted, whole,
 };
 use crate::{
@@ -87,6 +88,7 @@ pub(crate) struct EmbedRequest {
     bytes: Bytes,
     count: u64,
     tokens: bool,
+    overflow: Overflow,
     dimensions: Option<u32>,
     /// Which of both outputs, in order.
     wanted: Vec<usize>,
@@ -167,7 +169,12 @@ impl Embedder {
         {
             return Err(invalid(too_many(dimensions, width as usize)));
         }
-        Ok(EmbedRequest { bytes: tensor.bytes, count, tokens: which == 1, dimensions, wanted })
+        let overflow = match params.parameters.get("truncate") {
+            None | Some(Parameter::Bool(true)) => Overflow::Truncate,
+            Some(Parameter::Bool(false)) => Overflow::Refuse,
+            Some(_) => return Err(invalid("the parameter truncate is true or false".to_owned())),
+        };
+        Ok(EmbedRequest { bytes: tensor.bytes, count, tokens: which == 1, overflow, dimensions, wanted })
     }
 
     pub(super) fn run(&self, sent: &EmbedRequest, turn: &mut Turn<'_>) -> Result<Vec<Tensor>, Failure> {
@@ -176,7 +183,7 @@ impl Embedder {
         let mut tokens = Vec::with_capacity(texts.len());
         for (at, text) in texts.iter().enumerate() {
             turn.still_wanted()?;
-            let of_text = turn.prepare(|| self.tokens(text, sent.tokens));
+            let of_text = turn.prepare(|| self.tokens(text, sent.tokens, sent.overflow));
             tokens.push(of_text.map_err(|reason| Failure::Sent(format!("text {at}: {reason}")))?);
         }
         let (vectors, lengths) = self.embedded(&tokens, sent.dimensions, turn)?;
@@ -190,8 +197,10 @@ impl Embedder {
     /// The tokenizer is another model's.
     pub(super) fn try_out(&mut self, turn: &mut Turn<'_>) -> Result<Vec<String>, SettingError> {
         let mut noticed = Vec::new();
-        let Ok(texts) =
-            TRIED.iter().map(|text| self.tokens(text.as_bytes(), false)).collect::<Result<Vec<_>, _>>()
+        let Ok(texts) = TRIED
+            .iter()
+            .map(|text| self.tokens(text.as_bytes(), false, Overflow::Truncate))
+            .collect::<Result<Vec<_>, _>>()
         else {
             return Ok(noticed);
         };
@@ -254,19 +263,19 @@ impl Embedder {
         Ok((vectors, lengths))
     }
 
-    fn tokens(&self, text: &[u8], given: bool) -> Result<Vec<u32>, String> {
+    fn tokens(&self, text: &[u8], given: bool, overflow: Overflow) -> Result<Vec<u32>, String> {
         let tokens = if given {
             let (numbers, rest) = text.as_chunks::<4>();
             if !rest.is_empty() {
                 return Err("its tokens are not four bytes each".to_owned());
             }
-            self.words.given(numbers.iter().map(|bytes| u32::from_le_bytes(*bytes)).collect())?
+            self.words.given(numbers.iter().map(|bytes| u32::from_le_bytes(*bytes)).collect(), overflow)?
         } else {
             let text = std::str::from_utf8(text).map_err(|_| "it is not UTF-8".to_owned())?;
             if self.prefix.is_empty() {
-                self.words.tokens(text)?
+                self.words.tokens(text, overflow)?
             } else {
-                self.words.tokens(&format!("{}{text}", self.prefix))?
+                self.words.tokens(&format!("{}{text}", self.prefix), overflow)?
             }
         };
         if tokens.is_empty() {

@@ -1,5 +1,7 @@
 //! Texts to tokens. The only file that names `tokenizers`.
 
+use std::sync::OnceLock;
+
 use tokenizers::{PostProcessor as _, Tokenizer, TruncationParams};
 
 use crate::engine::{clipped, guarded};
@@ -14,9 +16,18 @@ pub(crate) const TEXT_BYTES_MAX: usize = 256 << 10;
 /// Longest complaint of the library that is passed on, in characters.
 const COMPLAINT_CHARS_MAX: usize = 200;
 
+/// What becomes of a text with more tokens than the model reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Overflow {
+    Truncate,
+    Refuse,
+}
+
 /// A tokenizer that cuts texts to a number of tokens. Many threads may use it at once.
 pub(crate) struct TextTokenizer {
     tokenizer: Tokenizer,
+    /// The same without a limit, made for the first who needs it: one that cuts does not always tell that it did.
+    uncut: OnceLock<Box<Tokenizer>>,
     vocabulary: u32,
     pub(crate) tokens_max: usize,
     /// What shorter texts are filled with.
@@ -46,7 +57,7 @@ impl TextTokenizer {
             let filling = tokenizer.get_padding().map_or(0, |padding| padding.pad_id);
             tokenizer.with_padding(None);
             let vocabulary = u32::try_from(tokenizer.get_vocab_size(true)).unwrap_or(u32::MAX);
-            Ok(Self { tokenizer, vocabulary, tokens_max, filling })
+            Ok(Self { tokenizer, uncut: OnceLock::new(), vocabulary, tokens_max, filling })
         })
         .unwrap_or_else(|panic| Err(clipped(&panic, COMPLAINT_CHARS_MAX)))
     }
@@ -55,12 +66,18 @@ impl TextTokenizer {
     ///
     /// # Errors
     /// In words for who sent it: it is too long, or the tokenizer has no token for a part of it.
-    pub(crate) fn tokens(&self, text: &str) -> Result<Vec<u32>, String> {
+    pub(crate) fn tokens(&self, text: &str, overflow: Overflow) -> Result<Vec<u32>, String> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("it has {} bytes, of at most {TEXT_BYTES_MAX}", text.len()));
         }
-        let encoded = guarded(|| self.tokenizer.encode_fast(text, true));
+        let encoded = guarded(|| match overflow {
+            Overflow::Truncate => self.tokenizer.encode_fast(text, true),
+            Overflow::Refuse => self.uncut().encode_fast(text, true),
+        });
         match encoded {
+            Ok(Ok(encoding)) if overflow == Overflow::Refuse && self.tokens_max < encoding.len() => {
+                Err(self.too_long())
+            }
             Ok(Ok(encoding)) => Ok(encoding.get_ids().to_vec()),
             Ok(Err(error)) => Err(clipped(&error.to_string(), COMPLAINT_CHARS_MAX)),
             Err(panic) => Err(clipped(&panic, COMPLAINT_CHARS_MAX)),
@@ -75,13 +92,31 @@ impl TextTokenizer {
     /// Tokens that the caller has made, cut.
     ///
     /// # Errors
-    /// One is not in the vocabulary.
-    pub(crate) fn given(&self, mut tokens: Vec<u32>) -> Result<Vec<u32>, String> {
+    /// One is not in the vocabulary, or they are too many.
+    pub(crate) fn given(&self, mut tokens: Vec<u32>, overflow: Overflow) -> Result<Vec<u32>, String> {
         if let Some(strange) = tokens.iter().find(|token| self.vocabulary <= **token) {
             return Err(format!("it holds the token {strange}, of a vocabulary of {}", self.vocabulary));
         }
+        if overflow == Overflow::Refuse && self.tokens_max < tokens.len() {
+            return Err(self.too_long());
+        }
         tokens.truncate(self.tokens_max);
         Ok(tokens)
+    }
+
+    fn uncut(&self) -> &Tokenizer {
+        self.uncut.get_or_init(|| {
+            let mut uncut = Box::new(self.tokenizer.clone());
+            uncut.with_truncation(None).expect("only a limit can be wrong");
+            uncut
+        })
+    }
+
+    fn too_long(&self) -> String {
+        format!(
+            "it has more than the {} tokens that the model reads: split it, or set truncate to true",
+            self.tokens_max
+        )
     }
 }
 

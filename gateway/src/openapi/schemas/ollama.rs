@@ -51,6 +51,7 @@ pub(super) fn schemas() -> Value {
                     "anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}, "minItems": 1}],
                 },
                 "dimensions": {"type": "integer", "minimum": 1, "description": "How long vectors shall be."},
+                "truncate": {"type": "boolean", "default": true, "description": "Whether too long a text is cut, or refused."},
             }),
             json!({"model": "embed", "input": ["the left bearing is warm", "scratch on the lid"]}),
         ),

@@ -301,3 +301,17 @@ fn a_call_of_many_runs_ends_between_two_of_them_when_nobody_waits() {
     assert_eq!(tasks.run(&request, &mut turn).unwrap()[0].shape.dims(), [320, 1]);
     assert_eq!(turn.into_runs().iter().map(|run| run.rows).sum::<u64>(), 320);
 }
+
+#[tokio::test]
+async fn who_wants_no_text_cut_is_told_which_is_too_long() {
+    let home = lexicon("[embed]\nmax_tokens = 2\n", true);
+    let floor = floor(home.path()).await;
+    let ask = |texts: &[&str], truncate| {
+        floor.send(Request::of("lexicon").texts(texts).parameter("truncate", truncate))
+    };
+    let texts = ["weld seam", "weld seam pore"];
+    ask(&texts, Parameter::Bool(true)).await.unwrap();
+    ask(&texts[..1], Parameter::Bool(false)).await.unwrap();
+    refused(&ask(&texts, Parameter::Bool(false)).await.unwrap_err(), "text 1: it has more than the 2 tokens");
+    refused(&ask(&texts, Parameter::Unsigned(0)).await.unwrap_err(), "true or false");
+}
