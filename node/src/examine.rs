@@ -243,7 +243,7 @@ fn model(
     // They are the same for all versions.
     let place = versions.values().find_map(|files| files.as_ref().ok()).map(|files| &files.settings);
     let read = place.map_or_else(|| Ok(Default::default()), |place| read(root, place));
-    let (source, settings) = match read {
+    let (mut source, settings) = match read {
         Ok(read) => read,
         Err(reason) => {
             let bad = |(number, files): (&ModelVersion, &Result<Files, String>)| {
@@ -258,6 +258,8 @@ fn model(
             };
         }
     };
+    let newest = versions.values().flatten().next_back();
+    source.warn(newest.map(Files::unread).unwrap_or_default());
     ExaminedModel {
         name,
         source: source.path().map(str::to_owned),

@@ -81,7 +81,7 @@ pub use sampling::Sampling;
 pub use tools::ToolChoice;
 
 pub(crate) use constraint::{MARK as GRAMMAR_MARK, child as prepare_grammar};
-pub(crate) use folder::{folder_of, graph_in};
+pub(crate) use folder::{defect_in, folder_of, graph_in};
 pub(crate) use opening::config;
 pub(crate) use serve::TextsRunning;
 
@@ -200,6 +200,7 @@ impl Generator {
         let spec = DecoderSpec {
             graph: folder.graph.clone(),
             names: folder.names.clone(),
+            head_size: folder.head_size,
             rows: config.rows.get(),
             context: config.context_max.map_or(folder.context, |max| folder.context.min(max.get())),
             cache_bytes_max: config.cache_bytes_max,

@@ -82,7 +82,8 @@ impl ModelOpener {
     pub(crate) fn open(&self, files: &Files) -> Result<ReadyVersion, String> {
         for _ in 0..OPENED_MAX {
             let begun = files.checked.as_ref().map(CheckedFiles::begin);
-            let (source, settings) = Source::read(&files.repository, &files.settings)?;
+            let (mut source, settings) = Source::read(&files.repository, &files.settings)?;
+            source.warn(files.unread());
             settings.check(None).map_err(|wrong| source.tell(&wrong))?;
             let scanned =
                 self.engine.scan(&files.model, &settings.limits).map_err(|error| error.to_string())?;

@@ -22,6 +22,7 @@ mod copies;
 mod listing;
 mod local;
 mod stamps;
+mod unread;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -15,6 +15,7 @@ mod shared;
 
 use std::{
     fs, io,
+    num::NonZeroU16,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -87,6 +88,8 @@ impl Logits {
 pub(crate) struct DecoderSpec {
     pub(crate) graph: PathBuf,
     pub(crate) names: TensorNames,
+    /// Numbers in a head of the attention, for graphs that leave it open.
+    pub(crate) head_size: Option<NonZeroU16>,
     /// Texts at once.
     pub(crate) rows: usize,
     /// Most tokens of a row.
@@ -190,7 +193,7 @@ impl OnnxRuntime {
         drop(bytes);
         let mut findings = Vec::new();
         let session = self.decoder_session(spec, &mut graph, &mut findings).map_err(explain)?;
-        let tensors = Tensors::of(&session, &spec.names)?;
+        let tensors = Tensors::of(&session, spec)?;
         if !graph.has_group_query {
             findings.push(
                 "its attention is plain: a build with GroupQueryAttention (the model builder of ONNX Runtime GenAI makes \
@@ -280,7 +283,8 @@ fn has_vnni() -> bool {
 impl Tensors {
     /// # Errors
     /// The graph takes or gives something else than a language model does.
-    fn of(session: &ort::session::Session, names: &TensorNames) -> Result<Self, OpenError> {
+    fn of(session: &ort::session::Session, spec: &DecoderSpec) -> Result<Self, OpenError> {
+        let names = &spec.names;
         let has = |name: &str| session.inputs().iter().any(|input| input.name() == name);
         let gives = |name: &str| session.outputs().iter().any(|output| output.name() == name);
         let mut caches = Vec::new();
@@ -294,7 +298,7 @@ impl Tensors {
                 if !gives(&present) {
                     return Err(not_a_decoder(&format!("it has no output {present:?}")));
                 }
-                caches.push(cache_tensor(session, past, present)?);
+                caches.push(cache_tensor(session, past, present, spec.head_size)?);
             }
         }
         let known = [&names.input_ids, &names.attention_mask, &names.position_ids];
@@ -329,6 +333,7 @@ fn cache_tensor(
     session: &ort::session::Session,
     past: String,
     present: String,
+    configured_size: Option<NonZeroU16>,
 ) -> Result<CacheTensor, OpenError> {
     let input = session.inputs().iter().find(|input| input.name() == past);
     let Some(ValueType::Tensor { ty, shape, .. }) = input.map(|input| input.dtype()) else {
@@ -336,12 +341,18 @@ fn cache_tensor(
     };
     let fixed = |dim: i64| usize::try_from(dim).ok().filter(|dim| *dim > 0);
     let is_known = matches!(ty, TensorElementType::Float32 | TensorElementType::Float16);
+    // The model builder of ONNX Runtime GenAI gives this dimension a name, and writes the number into the folder's settings.
+    let size = |dim: i64| fixed(dim).or(configured_size.map(|size| size.get().into()));
     match shape[..] {
-        [_, heads, _, head_size] if is_known => match (fixed(heads), fixed(head_size)) {
+        [_, heads, _, head_size] if is_known => match (fixed(heads), size(head_size)) {
             (Some(heads), Some(head_size)) => {
                 Ok(CacheTensor { past, present, heads, head_size, element: *ty })
             }
-            _ => Err(not_a_decoder(&format!("{past:?} does not say how many heads it has, and their size"))),
+            (None, _) => Err(not_a_decoder(&format!("{past:?} does not say how many heads it has"))),
+            (Some(_), None) => Err(not_a_decoder(&format!(
+                "{past:?} does not say how large its heads are: write it as model.decoder.head_size into genai_config.json, \
+                 or as head_dim into config.json"
+            ))),
         },
         _ => Err(not_a_decoder(&format!("{past:?} is of {ty} with {} dimensions", shape.len()))),
     }

@@ -12,9 +12,11 @@ mod hugging_face;
 use std::{
     fs::File,
     io::{self, Read as _},
+    num::NonZeroU16,
     path::{Path, PathBuf},
 };
 
+use lineside_disk::text;
 use serde::{Deserialize, de::DeserializeOwned};
 
 use super::{
@@ -48,6 +50,12 @@ pub enum FolderError {
     /// A part is not there.
     #[error("{} is missing: copy the whole folder of the model again", .0.display())]
     Missing(PathBuf),
+    /// It is as the model was trained, and has no graph.
+    #[error(
+        "{0} holds a language model without an ONNX file: take its GGUF file, or export it with `python -m \
+         onnxruntime_genai.models.builder -i {0} -o NEW-FOLDER -p int4 -e cpu`"
+    )]
+    NotExported(PathBuf),
     /// A part cannot be read.
     #[error("{} cannot be read: {reason}", path.display())]
     Unreadable {
@@ -62,6 +70,8 @@ pub enum FolderError {
 pub(crate) struct TextFolder {
     pub(crate) graph: PathBuf,
     pub(crate) names: TensorNames,
+    /// Numbers in a head of the attention.
+    pub(crate) head_size: Option<NonZeroU16>,
     /// Most tokens of a text.
     pub(crate) context: usize,
     /// Tokens that end an answer.
@@ -78,6 +88,7 @@ pub(crate) struct TextFolder {
 struct Described {
     graph: PathBuf,
     names: TensorNames,
+    head_size: Option<NonZeroU16>,
     context: usize,
     end_tokens: Vec<u32>,
     sampling: Sampling,
@@ -96,6 +107,17 @@ pub(crate) fn folder_of(graph: &Path) -> Option<PathBuf> {
     above.find(|folder| graph_in(folder).is_some_and(|of| folder.join(of) == graph)).map(Path::to_owned)
 }
 
+/// What is wrong with a folder that is meant as one of a language model, and in which [`graph_in`] finds none.
+pub(crate) fn defect_in(folder: &Path) -> Option<FolderError> {
+    // Models of all kinds have a `config.json`, and what others write into theirs is no concern here.
+    let is_meant = [GENAI, GENERATION].iter().any(|name| folder.join(name).is_file());
+    describe(folder).err().filter(|error| match error {
+        FolderError::NotGenerating(_) => false,
+        FolderError::Unreadable { .. } => is_meant,
+        FolderError::Missing(_) | FolderError::NotExported(_) => true,
+    })
+}
+
 fn describe(folder: &Path) -> Result<Described, FolderError> {
     if folder.join(GENAI).is_file() {
         return genai::describe(folder);
@@ -107,12 +129,12 @@ impl TextFolder {
     /// # Errors
     /// See [`FolderError`].
     pub(crate) fn read(folder: &Path) -> Result<Self, FolderError> {
-        let Described { graph, names, context, mut end_tokens, sampling } = describe(folder)?;
+        let Described { graph, names, head_size, context, mut end_tokens, sampling } = describe(folder)?;
         if !graph.is_file() {
             return Err(FolderError::Missing(graph));
         }
         let path = folder.join(TOKENIZER);
-        let tokenizer = TextTokenizer::new(&bytes(&path, TOKENIZER_BYTES_MAX)?)
+        let tokenizer = TextTokenizer::new(read_text(&path, TOKENIZER_BYTES_MAX)?.as_bytes())
             .map_err(|reason| FolderError::Unreadable { path, reason })?;
         let config: TokenizerConfig = optional(&folder.join(TOKENIZER_CONFIG))?.unwrap_or_default();
         let marks = config.marks();
@@ -123,6 +145,7 @@ impl TextFolder {
         Ok(Self {
             graph,
             names,
+            head_size,
             context,
             end_tokens,
             sampling,
@@ -152,7 +175,7 @@ fn template(
 ) -> Result<Option<ChatTemplate>, FolderError> {
     let mut path = folder.join(TEMPLATE);
     let source = if path.is_file() {
-        Some(String::from_utf8_lossy(&bytes(&path, CONFIG_BYTES_MAX)?).into_owned())
+        Some(read_text(&path, CONFIG_BYTES_MAX)?)
     } else {
         path = folder.join(TOKENIZER_CONFIG);
         config.chat_template.and_then(Templates::chosen)
@@ -274,8 +297,14 @@ fn bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, FolderError> {
     Ok(bytes)
 }
 
+/// The same however it was saved: a mark or a `\r` in a chat template would be tokens of every prompt.
+fn read_text(path: &Path, bytes_max: u64) -> Result<String, FolderError> {
+    text::read(bytes(path, bytes_max)?)
+        .map_err(|error| FolderError::Unreadable { path: path.to_owned(), reason: format!("it {error}") })
+}
+
 fn json<T: DeserializeOwned>(path: &Path) -> Result<T, FolderError> {
-    serde_json::from_slice(&bytes(path, CONFIG_BYTES_MAX)?)
+    serde_json::from_str(&read_text(path, CONFIG_BYTES_MAX)?)
         .map_err(|error| FolderError::Unreadable { path: path.to_owned(), reason: error.to_string() })
 }
 

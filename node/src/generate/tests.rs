@@ -116,6 +116,7 @@ impl Line {
 
     fn with_template(rows: usize, template: Option<&str>) -> Self {
         let folder = TextFolder {
+            head_size: None,
             graph: PathBuf::new(),
             names: TensorNames::default(),
             context: CONTEXT,

@@ -13,7 +13,7 @@ use lineside_wire::{ModelName, ModelVersion};
 use super::{Layout, MODEL_FILE, MODELS_MAX, ModelListing, OUTSIDE, Place, RefusedEntry, Scan, layout};
 use crate::{
     foreign::{Foreign, is_gguf, is_model},
-    generate::{gguf, graph_in},
+    generate::{defect_in, gguf, graph_in},
 };
 
 /// Most versions of one model that are listed, the highest: a directory given by mistake must not fill the memory.
@@ -245,6 +245,12 @@ impl Directories {
                 found.add(entry.file_name());
             }
         }
+        // A language model needs no versions, so their lack is not what is wrong with it.
+        if found.versions.is_empty()
+            && let Some(defect) = defect_in(&at)
+        {
+            return Err(defect.to_string());
+        }
         if found.versions.is_empty() && found.others.is_empty() {
             let path = path.display();
             let hint = lies_there(&at).map(|hint| format!("; {hint}")).unwrap_or_default();
@@ -313,6 +319,9 @@ fn name_of(path: &Path) -> Result<ModelName, String> {
 
 /// What lies in a directory in the place of a model, and what to do with it.
 pub(super) fn lies_there(directory: &Path) -> Option<String> {
+    if let Some(defect) = defect_in(directory) {
+        return Some(defect.to_string());
+    }
     let files = fs::read_dir(directory).ok()?.flatten().take(COMPANIONS_MAX);
     let names: BTreeSet<_> = files.map(|file| file.file_name().to_string_lossy().into_owned()).collect();
     if names.iter().filter(|name| is_gguf(name)).count() > 1 {

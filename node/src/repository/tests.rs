@@ -241,3 +241,50 @@ fn a_directory_is_read_as_it_lies() {
     assert!(reason("dangling", 1).contains("there is no"));
     assert!(read(&home.path().join("nowhere"), &BTreeSet::new()).is_err());
 }
+
+#[test]
+fn what_is_wrong_with_the_folder_of_a_language_model_is_its_reason() {
+    let config = r#"{"architectures": ["LlamaForCausalLM"], "max_position_embeddings": 8192}"#;
+    for folder in ["talk", "talk/1"] {
+        for (files, expected) in [
+            (
+                &[("config.json", config), ("model.safetensors", "x")][..],
+                "without an ONNX file: take its GGUF",
+            ),
+            (&[("config.json", config)], "onnx/model.onnx is missing"),
+            (&[("genai_config.json", "{,}"), ("decoder.onnx", "x")], "genai_config.json cannot be read"),
+            (
+                &[("config.json", config), ("generation_config.json", "{,}"), ("onnx/model.onnx", "x")],
+                "generation_config.json cannot be read",
+            ),
+        ] {
+            let home = Home::with(&[]);
+            files.iter().for_each(|(name, text)| home.put(&format!("{folder}/{name}"), text));
+            let reason = home.scan().files(&id("talk", 1)).unwrap_err();
+            assert!(reason.contains(expected), "{folder}: {reason}");
+        }
+    }
+}
+
+#[test]
+fn files_that_are_meant_for_a_model_and_not_read_are_named() {
+    let told = |files: &[&str]| Home::with(files).scan().files(&id("weld", 1)).unwrap().unread();
+    for (model, wrong, right) in [
+        ("weld/1/model.onnx", "weld/Model.toml", "model.toml"),
+        ("weld/1/model.onnx", "weld/model.toml.txt", "model.toml"),
+        ("weld/1/model.onnx", "weld/weld.toml", "model.toml"),
+        ("weld/1/model.onnx", "weld/1/model.toml.toml", "model.toml"),
+        ("weld/1/model.onnx", "weld/Config.pbtxt.TXT", "config.pbtxt"),
+        ("weld.onnx", "weld.toml.txt", "weld.toml"),
+        ("weld.onnx", "weld.onnx.toml", "weld.toml"),
+    ] {
+        assert_eq!(told(&[model, wrong]), [format!("{wrong} is not read: rename it to {right}")]);
+    }
+    assert!(told(&["weld.onnx", "press.toml.txt", "labels.txt"]).is_empty());
+    assert!(
+        told(&["weld/1/model.onnx", "weld/model.toml", "weld/model.toml.txt", "weld/1/config.json"])
+            .is_empty()
+    );
+    let broken = told(&["weld/1/model.onnx", "weld/1/genai_config.json"]).concat();
+    assert!(broken.starts_with("it generates no text: ") && broken.contains("line 1 column 1"), "{broken}");
+}

@@ -142,6 +142,11 @@ impl Source {
         &self.warnings
     }
 
+    /// Adds to [`Self::warnings`].
+    pub(crate) fn warn(&mut self, warnings: Vec<String>) {
+        self.warnings.extend(warnings);
+    }
+
     fn parse(&self) -> Result<Settings, String> {
         toml::from_str(&self.text).map_err(|error| {
             let start = error.span().map_or(0, |span| span.start.min(self.text.len()));

@@ -1,6 +1,9 @@
 //! What a `genai_config.json` says.
 
-use std::path::{Component, Path};
+use std::{
+    num::NonZeroU16,
+    path::{Component, Path},
+};
 
 use serde::Deserialize;
 
@@ -26,6 +29,7 @@ struct Model {
 struct Decoder {
     #[serde(default = "model")]
     filename: String,
+    head_size: Option<NonZeroU16>,
     #[serde(default)]
     inputs: Inputs,
     #[serde(default)]
@@ -56,7 +60,7 @@ pub(super) fn describe(folder: &Path) -> Result<Described, FolderError> {
     let path = folder.join(GENAI);
     let GenAiConfig { model, search } = json(&path)?;
     let unusable = |reason: String| FolderError::Unreadable { path: path.clone(), reason };
-    let Some(Decoder { filename, inputs, outputs }) = model.decoder else {
+    let Some(Decoder { filename, head_size, inputs, outputs }) = model.decoder else {
         return Err(unusable("it describes no decoder, which is what generates text".to_owned()));
     };
     let file = Path::new(&filename);
@@ -77,6 +81,7 @@ pub(super) fn describe(folder: &Path) -> Result<Described, FolderError> {
     Ok(Described {
         graph: folder.join(file),
         names,
+        head_size,
         context: model.context_length,
         end_tokens: model.eos_token_id.into_vec(),
         sampling: search.sampling(),

@@ -1,6 +1,9 @@
 //! What a folder as on Hugging Face says, exported by optimum or for transformers.js.
 
-use std::path::{Path, PathBuf};
+use std::{
+    num::NonZeroU16,
+    path::{Path, PathBuf},
+};
 
 use serde::Deserialize;
 
@@ -14,6 +17,9 @@ const VARIANTS: [&str; 8] = ["_q4", "", "_quantized", "_int8", "_uint8", "_bnb4"
 /// Old exports have their own name.
 const STEMS: [&str; 2] = ["model", "decoder_model_merged"];
 
+/// The weights as they were trained.
+const CHECKPOINTS: [&str; 3] = ["model.safetensors", "model.safetensors.index.json", "pytorch_model.bin"];
+
 #[derive(Deserialize)]
 struct Config {
     #[serde(default)]
@@ -23,8 +29,20 @@ struct Config {
     max_position_embeddings: Option<usize>,
     /// The same, of old models.
     n_positions: Option<usize>,
+    head_dim: Option<u32>,
+    hidden_size: Option<u32>,
+    num_attention_heads: Option<u32>,
     /// Of models that see, too.
     text_config: Option<Box<Config>>,
+}
+
+impl Config {
+    fn head_size(&self) -> Option<NonZeroU16> {
+        match self.head_dim.or_else(|| self.hidden_size?.checked_div(self.num_attention_heads?)) {
+            Some(size) => NonZeroU16::new(size.try_into().ok()?),
+            None => self.text_config.as_ref()?.head_size(),
+        }
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -44,7 +62,14 @@ pub(super) fn describe(folder: &Path) -> Result<Described, FolderError> {
     if !config.architectures.iter().any(generates) {
         return Err(none());
     }
-    let graph = graph(folder).ok_or_else(|| FolderError::Missing(folder.join("onnx/model.onnx")))?;
+    let graph = graph(folder).ok_or_else(|| {
+        if CHECKPOINTS.iter().any(|name| folder.join(name).is_file()) {
+            FolderError::NotExported(folder.to_owned())
+        } else {
+            FolderError::Missing(folder.join("onnx/model.onnx"))
+        }
+    })?;
+    let head_size = config.head_size();
     let generation: Generation = optional(&folder.join(GENERATION))?.unwrap_or_default();
     let context = config.max_position_embeddings.or(config.n_positions);
     let context = context.or_else(|| config.text_config.as_ref()?.max_position_embeddings);
@@ -59,6 +84,7 @@ pub(super) fn describe(folder: &Path) -> Result<Described, FolderError> {
     Ok(Described {
         graph,
         names: TensorNames::default(),
+        head_size,
         context,
         end_tokens: end_tokens.into_vec(),
         sampling: generation.search.sampling(),

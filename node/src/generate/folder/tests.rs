@@ -110,3 +110,37 @@ fn what_a_folder_lacks_is_named() {
     let folder = Folder::new(&[("genai_config.json", &outside)]);
     assert!(folder.refused().contains("outside the folder"), "{}", folder.refused());
 }
+
+#[test]
+fn the_size_of_a_head_is_as_either_kind_says() {
+    let size = |name: &str, config: String| {
+        let folder = Folder::new(&[(name, &config), ("decoder.onnx", "x"), ("model.onnx", "x")]);
+        folder.read().head_size.map(NonZeroU16::get)
+    };
+    let genai = GENAI_CONFIG.replace(r#""filename""#, r#""head_size": 64, "filename""#);
+    assert_eq!(size("genai_config.json", genai), Some(64));
+    for (more, expected) in [
+        (r#""hidden_size": 576, "num_attention_heads": 9"#, Some(64)),
+        (r#""hidden_size": 1024, "num_attention_heads": 16, "head_dim": 128"#, Some(128)),
+        (r#""text_config": {"head_dim": 256}"#, Some(256)),
+        (r#""hidden_size": 576, "num_attention_heads": 0"#, None),
+    ] {
+        assert_eq!(size("config.json", CONFIG.replace(r#""extra": 1"#, more)), expected, "{more}");
+    }
+}
+
+#[test]
+fn a_folder_means_the_same_however_its_files_were_saved() {
+    let template = "user\n{{ messages[0].content }}\nassistant{# end -#}\n";
+    let files = [("genai_config.json", GENAI_CONFIG), ("chat_template.jinja", template)];
+    for (name, clean) in files {
+        for (variant, bytes) in text::variants(clean) {
+            let folder = Folder::new(&files);
+            folder.put("decoder.onnx", b"x");
+            folder.put(name, &bytes);
+            let template = folder.read().template.unwrap();
+            let prompt = template.render(&[ChatMessage::new("user", "x")], None, &TemplateOptions::new(), 0);
+            assert_eq!(prompt.as_deref(), Ok("user\nx\nassistant"), "{name} with {variant}");
+        }
+    }
+}
