@@ -40,6 +40,9 @@ const GAP_MAX: Duration = Duration::from_millis(300);
 /// Tokens of the text that it joins: more than are written meanwhile.
 const JOINED: u32 = 1000;
 
+/// More than one case asks for.
+const PROMPTS_PER_CASE: usize = 1000;
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     /// Pairs of rounds per case; the medians are printed
@@ -101,14 +104,15 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     print_head();
     let wanted = |name: &str| args.only.as_ref().is_none_or(|only| name.starts_with(only.as_str()));
     let mut ratios: Vec<Ratio> = Vec::new();
-    for case in CASES.into_iter().filter(|case| wanted(case.name)) {
+    for (number, case) in (1..).zip(CASES).filter(|(_, case)| wanted(case.name)) {
         let load = |name: &str, to: SocketAddr, pids: Vec<u32>| Load {
             name: name.to_owned(),
             to,
             pids,
             case,
             texts: args.texts,
-            asked: 0,
+            // llama.cpp remembers the prompts of earlier cases, and would not read them again.
+            asked: number * PROMPTS_PER_CASE,
         };
         let mut ours = load("lineside", up.http(), vec![up.member.pid()]);
         for peer in &args.peer {

@@ -1,66 +1,67 @@
 """SmolLM2-135M-Instruct as ONNX, in a folder as the model builder of ONNX Runtime GenAI writes it.
 
-No package holds such a folder, so it is made of the GGUF file in one: the weights are written out and quantised again, to 8
-bits, which loses next to nothing. `models/fetch.py` runs this.
+The builder needs gigabytes of PyTorch; this needs numpy. The published weights are quantised to 8 bits, which loses next to
+nothing. `models/fetch.py` runs this.
 """
 
 import json
+import shutil
+from pathlib import Path
+from typing import Any
 
-import gguf
+import ml_dtypes  # noqa: F401 - teaches numpy bfloat16, which the weights are in
 import numpy
 import onnx
+import safetensors.numpy
+from numpy.typing import NDArray
 from onnx import TensorProto, helper, numpy_helper
-from tokenizers import AddedToken, Tokenizer, decoders, models, pre_tokenizers
 
 LAYERS, WIDTH, HEADS, KV_HEADS, HEAD_SIZE, VOCABULARY = 30, 576, 9, 3, 64, 49152
 CONTEXT = 2048
 BLOCK = 32
 
 
-def convert(source, folder):
+def convert(published: dict[str, Path], folder: Path) -> None:
     """Writes the files of the folder, the model last."""
-    reader = gguf.GGUFReader(source)
     folder.mkdir(parents=True, exist_ok=True)
-    tokenizer(reader).save(str(folder / "tokenizer.json"))
-    template = reader.fields["tokenizer.chat_template"].contents()
-    write(folder / "tokenizer_config.json", tokenizer_config(template))
-    write(folder / "genai_config.json", genai_config())
+    for name in ("tokenizer.json", "tokenizer_config.json"):
+        shutil.copyfile(published[name], folder / name)
+    (folder / "genai_config.json").write_text(json.dumps(genai_config(), indent=2) + "\n")
     part = folder / ".model.onnx.part"
-    onnx.save(Graph(reader).model(), part)
+    onnx.save(Graph(read_weights(published["model.safetensors"])).model(), part)
     part.replace(folder / "model.onnx")
 
 
-def write(path, document):
-    path.write_text(json.dumps(document, indent=2) + "\n")
+def read_weights(file: Path) -> dict[str, NDArray[numpy.float32]]:
+    """By names such as `layers.0.mlp.up_proj`."""
+    tensors = safetensors.numpy.load_file(file).items()
+    return {name.removeprefix("model.").removesuffix(".weight"): array.astype(numpy.float32) for name, array in tensors}
 
 
 class Graph:
     """A decoder with GroupQueryAttention and quantised products."""
 
-    def __init__(self, reader):
-        self.tensors = {tensor.name: tensor for tensor in reader.tensors}
-        self.nodes, self.constants = [], []
+    def __init__(self, weights: dict[str, NDArray[numpy.float32]]) -> None:
+        self.weights = weights
+        self.nodes: list[onnx.NodeProto] = []
+        self.constants: list[TensorProto] = []
 
-    def constant(self, name, array):
+    def constant(self, name: str, array: NDArray[Any]) -> str:
         self.constants.append(numpy_helper.from_array(numpy.ascontiguousarray(array), name))
         return name
 
-    def node(self, operator, inputs, outputs, domain="", **attributes):
+    def node(self, operator: str, inputs: list[str], outputs: str | list[str], domain: str = "", **attributes: Any) -> str:
         outputs = [outputs] if isinstance(outputs, str) else outputs
         self.nodes.append(helper.make_node(operator, inputs, outputs, domain=domain, **attributes))
         return outputs[0]
 
-    def weights(self, name):
-        tensor = self.tensors[name + ".weight"]
-        return gguf.dequantize(tensor.data, tensor.tensor_type).astype(numpy.float32)
-
-    def norm(self, x, name, output):
-        scale = self.constant(name, self.weights(name).reshape(-1))
+    def norm(self, x: str, name: str, output: str) -> str:
+        scale = self.constant(name, self.weights[name])
         return self.node("SimplifiedLayerNormalization", [x, scale], output, axis=-1, epsilon=1e-5)
 
-    def product(self, x, name, output):
-        """`x` times the transposed weights, in blocks of 8-bit numbers with a scale each."""
-        weights = self.weights(name)
+    def product(self, x: str, names: list[str], output: str) -> str:
+        """`x` times the transposed weights, one below the other, in blocks of 8-bit numbers with a scale each."""
+        weights = numpy.concatenate([self.weights[name] for name in names])
         rows, columns = weights.shape
         blocks = weights.reshape(rows, columns // BLOCK, BLOCK)
         scale = numpy.maximum(numpy.abs(blocks).max(-1), 1e-12) / 127
@@ -74,7 +75,7 @@ class Graph:
         shape = {"K": columns, "N": rows, "bits": 8, "block_size": BLOCK, "accuracy_level": 4}
         return self.node("MatMulNBits", inputs, output, "com.microsoft", **shape)
 
-    def lengths(self):
+    def lengths(self) -> list[str]:
         """How many tokens each row has, and the longest one, as the attention wants them."""
         axis, one, second = (
             self.constant("axis", numpy.array([1], numpy.int64)),
@@ -87,24 +88,23 @@ class Graph:
         total = self.node("Gather", [shape, second], "total", axis=0)
         return [self.node("Sub", [sums, one], "last"), self.node("Cast", [total], "total32", to=TensorProto.INT32)]
 
-    def layer(self, number, x, shared):
-        name = f"blk.{number}."
-        y = self.norm(x, name + "attn_norm", name + "y")
-        query, key, value = (self.product(y, f"{name}attn_{part}", name + part) for part in "qkv")
+    def layer(self, number: int, x: str, shared: list[str]) -> str:
+        name = f"layers.{number}."
+        y = self.norm(x, name + "input_layernorm", name + "y")
+        packed = self.product(y, [f"{name}self_attn.{part}_proj" for part in "qkv"], name + "qkv")
         past, present = ([f"{side}.{number}.{part}" for part in ("key", "value")] for side in ("past_key_values", "present"))
-        # The package's file has the two halves of each head interleaved, and the rotation goes with them.
-        attention = {"num_heads": HEADS, "kv_num_heads": KV_HEADS, "do_rotary": 1, "rotary_interleaved": 1}
-        inputs = [query, key, value, *past, *shared]
+        attention = {"num_heads": HEADS, "kv_num_heads": KV_HEADS, "do_rotary": 1}
+        inputs = [packed, "", "", *past, *shared]
         seen = self.node("GroupQueryAttention", inputs, [name + "seen", *present], "com.microsoft", **attention)
-        x = self.node("Add", [x, self.product(seen, name + "attn_output", name + "o")], name + "x1")
-        y = self.norm(x, name + "ffn_norm", name + "y1")
-        gate = self.product(y, name + "ffn_gate", name + "gate")
+        x = self.node("Add", [x, self.product(seen, [name + "self_attn.o_proj"], name + "o")], name + "x1")
+        y = self.norm(x, name + "post_attention_layernorm", name + "y1")
+        gate = self.product(y, [name + "mlp.gate_proj"], name + "gate")
         gate = self.node("Mul", [gate, self.node("Sigmoid", [gate], name + "open")], name + "gated")
-        up = self.node("Mul", [gate, self.product(y, name + "ffn_up", name + "up")], name + "up_gated")
-        return self.node("Add", [x, self.product(up, name + "ffn_down", name + "down")], name + "x2")
+        up = self.node("Mul", [gate, self.product(y, [name + "mlp.up_proj"], name + "up")], name + "up_gated")
+        return self.node("Add", [x, self.product(up, [name + "mlp.down_proj"], name + "down")], name + "x2")
 
-    def model(self):
-        embedding = self.constant("embedding", self.weights("token_embd").astype(numpy.float16))
+    def model(self) -> onnx.ModelProto:
+        embedding = self.constant("embedding", self.weights["embed_tokens"].astype(numpy.float16))
         x = self.node("Gather", [embedding, "input_ids"], "x16", axis=0)
         x = self.node("Cast", [x], "x", to=TensorProto.FLOAT)
         angles = numpy.arange(CONTEXT)[:, None] / (1e5 ** (numpy.arange(0, HEAD_SIZE, 2) / HEAD_SIZE))[None]
@@ -114,10 +114,11 @@ class Graph:
         for number in range(LAYERS):
             x = self.layer(number, x, shared)
         # The head is the embedding.
-        self.product(self.norm(x, "output_norm", "last_y"), "token_embd", "logits")
+        self.product(self.norm(x, "norm", "last_y"), ["embed_tokens"], "logits")
 
-        def tensors(side, length):
-            shape = ["batch", KV_HEADS, length, HEAD_SIZE]
+        def tensors(side: str, length: str) -> list[onnx.ValueInfoProto]:
+            # As the builder has it: the size of a head is in genai_config.json alone.
+            shape: list[str | int] = ["batch", KV_HEADS, length, "kv_cache_dim"]
             names = [f"{side}.{number}.{part}" for number in range(LAYERS) for part in ("key", "value")]
             return [helper.make_tensor_value_info(name, TensorProto.FLOAT, shape) for name in names]
 
@@ -130,33 +131,7 @@ class Graph:
         return helper.make_model(graph, opset_imports=opsets, ir_version=8, producer_name="lineside")
 
 
-def tokenizer(reader):
-    def field(name):
-        return reader.fields["tokenizer.ggml." + name].contents()
-
-    tokens, merges = field("tokens"), [tuple(merge.split(" ")) for merge in field("merges")]
-    made = Tokenizer(models.BPE(vocab={token: number for number, token in enumerate(tokens)}, merges=merges))
-    digits, letters = pre_tokenizers.Digits(individual_digits=True), pre_tokenizers.ByteLevel(add_prefix_space=False)
-    made.pre_tokenizer = pre_tokenizers.Sequence([digits, letters])
-    made.decoder = decoders.ByteLevel()
-    control = 3
-    special = [token for token, kind in zip(tokens, field("token_type"), strict=True) if kind == control]
-    made.add_special_tokens([AddedToken(token, special=True) for token in special])
-    return made
-
-
-def tokenizer_config(template):
-    return {
-        "bos_token": "<|im_start|>",
-        "eos_token": "<|im_end|>",
-        "pad_token": "<|im_end|>",
-        "unk_token": "<|endoftext|>",
-        "model_max_length": CONTEXT,
-        "chat_template": template,
-    }
-
-
-def genai_config():
+def genai_config() -> dict[str, Any]:
     caches = {"past": ("past_key_values.%d.key", "past_key_values.%d.value"), "present": ("present.%d.key", "present.%d.value")}
     inputs = {"input_ids": "input_ids", "attention_mask": "attention_mask"}
     outputs = {"logits": "logits"}

@@ -70,7 +70,7 @@ async fn the_tokens_are_those_of_a_reference_run() {
     assert_eq!(text + &finished.text, "5. 5\n6. 6\n7. 7\n8. 8\n9. 9");
     assert_eq!((finished.reason, finished.usage.prompt_tokens), (FinishReason::Length, 20));
     let told = tokens[0].logprobs.as_ref().unwrap();
-    assert!((told.chosen.logprob + 0.366).abs() < 0.1 && told.chosen.text == "5", "{told:?}");
+    assert!((told.chosen.logprob + 0.123).abs() < 0.1 && told.chosen.text == "5", "{told:?}");
     assert_eq!((told.likeliest.len(), &told.likeliest[0]), (2, &told.chosen));
 }
 

@@ -1,6 +1,8 @@
 """Every real model gives, through a node, the very bytes that Python's ONNX Runtime gives."""
 
+import json
 import re
+import urllib.request
 
 import numpy
 import onnxruntime
@@ -49,7 +51,7 @@ def farthest(one, other):
 
 def test_the_judge_is_of_the_library_that_nodes_install():
     pin = (ROOT / "node/src/runtime/pin.rs").read_text()
-    assert re.search(r'VERSION: &str = "([^"]+)"', pin).group(1) == onnxruntime.__version__
+    assert re.findall(r'VERSION: &str = "([^"]+)"', pin)[0] == onnxruntime.__version__
 
 
 def test_every_fetched_model_is_served(node):
@@ -62,6 +64,14 @@ def test_answers_are_the_same_bit_for_bit(node, judge, random, model):
     for size in range(1, ROUNDS + 1):
         inputs = INPUTS[model](random, size)
         same(node.infer(model, inputs), judge(model, inputs))
+
+
+def test_sentences_that_mean_the_same_lie_together(node):
+    texts = ["The bearing is overheating.", "A bearing gets too hot.", "Lunch is served at noon."]
+    asked = json.dumps({"model": "sentences", "input": texts}).encode()
+    with urllib.request.urlopen(f"http://127.0.0.1:{node.http}/v1/embeddings", asked, timeout=60) as answer:
+        hot, warm, lunch = (numpy.array(item["embedding"]) for item in json.load(answer)["data"])
+    assert hot @ warm > 0.7 and hot @ lunch < 0.2
 
 
 def sound(random, steps):
