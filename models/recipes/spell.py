@@ -66,7 +66,7 @@ def tensors() -> dict[str, Doubles]:
     for token, after in enumerate(following()):
         dimension = own.get(token, len(own))
         embedding[token, dimension] = 1
-        head[after, dimension] = 4
+        head[after if token in own else ord("a"), dimension] = 4
     norms = {name: np.ones(WIDTH) for name in ("output_norm", "blk.0.attn_norm", "blk.0.ffn_norm")}
     parts = ("attn_q", "attn_k", "attn_v", "attn_output", "ffn_gate", "ffn_up", "ffn_down")
     products = {f"blk.0.{part}": random.normal(0, 0.03, (WIDTH, WIDTH)) for part in parts}
