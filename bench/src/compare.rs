@@ -55,6 +55,10 @@ impl Spread {
 
 impl std::fmt::Display for Spread {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // The CPU of a peer that somebody else has started is not known.
+        if !self.median.is_finite() {
+            return f.write_str("-");
+        }
         write!(f, "{:.2} ({:.2}-{:.2})", self.median, self.min, self.max)
     }
 }

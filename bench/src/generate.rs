@@ -130,7 +130,14 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         servers.push((name, address.parse()?));
     }
     for (name, to) in servers.into_iter().filter(|_| wanted("gap")) {
-        let gap = runtime.block_on(gap(to, args.pairs))?;
+        let gap = match runtime.block_on(gap(to, args.pairs)) {
+            // GenAI ends the running text before it answers the prompt: that is no failure of the benchmark.
+            Err(error) if to != up.http() => {
+                println!("longest gap of a text while {JOINING} tokens join, {name}: not measured, {error}");
+                continue;
+            }
+            gap => gap?,
+        };
         println!(
             "longest gap of a text while {JOINING} tokens join, {name}: {gap:?}, wanted at most {GAP_MAX:?}"
         );
