@@ -6,7 +6,7 @@
 //!
 //! Pure state: the same seed and logits always give the same tokens.
 
-use std::collections::BTreeSet;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 /// How tokens are chosen.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -39,8 +39,29 @@ pub(crate) struct Chosen {
     pub(crate) logprobs: Vec<(u32, f32)>,
 }
 
-/// Tokens that are looked at first for top-p: as a rule they are enough, and the whole vocabulary need not be sorted.
-const FIRST: usize = 256;
+/// A token that may be drawn.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    token: u32,
+    /// How likely it is: the likeliest one weighs 1.
+    weight: f32,
+}
+
+/// Bits of a weight that do not count for its class. Those that are left make eight classes for each power of two.
+const CLASS_SHIFT: u32 = 20;
+const CLASSES: usize = (1_f32.to_bits() >> CLASS_SHIFT) as usize + 1;
+
+impl Candidate {
+    /// Those of a higher class weigh more: the bits of positive numbers are in the order of the numbers.
+    fn class(self) -> usize {
+        ((self.weight.to_bits() >> CLASS_SHIFT) as usize).min(CLASSES - 1)
+    }
+
+    /// The likeliest first; of equal ones the first token.
+    fn rank(self) -> (Reverse<u32>, u32) {
+        (Reverse(self.weight.to_bits()), self.token)
+    }
+}
 
 /// Chooses the tokens of one text.
 #[derive(Clone, Debug)]
@@ -81,7 +102,7 @@ impl Sampler {
         let told = self.logprobs.map(|count| {
             let sum = log_sum(logits);
             let likeliest = largest(logits, count).into_iter();
-            let likeliest: Vec<_> = likeliest.map(|token| (token, logits[token as usize] - sum)).collect();
+            let likeliest: Vec<_> = likeliest.map(|(token, logit)| (token, logit - sum)).collect();
             (logits.to_vec(), sum, likeliest)
         });
         for token in &self.seen {
@@ -109,67 +130,81 @@ impl Sampler {
     fn draw(&mut self, logits: &[f32]) -> u32 {
         let Sampling { temperature, top_k, top_p, min_p, .. } = self.sampling;
         let most = largest_logit(logits);
-        let weight = |token: u32| ((logits[token as usize] - most) / temperature).exp();
-        let mass_of = |tokens: &[u32]| tokens.iter().copied().map(weight).sum::<f32>();
-        let is_cut = top_k > 0 && (top_k as usize) < logits.len();
-        let mut tokens = if is_cut { largest(logits, top_k as usize) } else { all(logits) };
-        let mut mass = mass_of(&tokens);
-        if top_p < 1.0 {
-            let wanted = mass * top_p;
-            if !is_cut {
-                tokens = largest(logits, FIRST);
-                if mass_of(&tokens) < wanted {
-                    tokens = largest(logits, logits.len());
-                }
-            }
-            tokens.truncate(nucleus(&tokens, weight, wanted));
-            mass = mass_of(&tokens);
+        let candidate =
+            |(token, logit): (u32, f32)| Candidate { token, weight: ((logit - most) / temperature).exp() };
+        // In the order of the vocabulary, not by how likely they are: two that are nearly equal may change places when the
+        // same text is read in other parts.
+        let mut candidates: Vec<Candidate> = if top_k > 0 && (top_k as usize) < logits.len() {
+            let mut likeliest = largest(logits, top_k as usize);
+            likeliest.sort_unstable_by_key(|(token, _)| *token);
+            likeliest.into_iter().map(candidate).collect()
+        } else {
+            (0..u32::MAX).zip(logits.iter().copied()).map(candidate).collect()
+        };
+        if top_p < 1.0
+            && let Some(last) = last_of_nucleus(&candidates, mass(&candidates) * top_p)
+        {
+            candidates.retain(|candidate| candidate.rank() <= last.rank());
         }
         if min_p > 0.0 {
-            // The likeliest token weighs 1.
-            tokens.retain(|token| weight(*token) >= min_p);
-            mass = mass_of(&tokens);
+            candidates.retain(|candidate| candidate.weight >= min_p);
         }
-        // Not by how likely they are: two that are nearly equal may change places when the same text is read in other parts.
-        tokens.sort_unstable();
-        let mut drawn = self.random.next() * mass;
-        for token in &tokens {
-            drawn -= weight(*token);
-            if drawn < 0.0 {
-                return *token;
-            }
-        }
-        // Rounding left a rest.
-        argmax(logits)
+        let drawn = self.random.next() * mass(&candidates);
+        // Rounding may leave a rest.
+        reaching(&candidates, drawn).map_or_else(|| argmax(logits), |candidate| candidate.token)
     }
 }
 
-/// How many of the tokens, which are sorted, it takes to have this weight.
-fn nucleus(tokens: &[u32], weight: impl Fn(u32) -> f32, wanted: f32) -> usize {
-    let mut sum = 0.0;
-    let reaches = |token: &u32| {
-        sum += weight(*token);
-        sum >= wanted
-    };
-    tokens.iter().position(reaches).map_or(tokens.len(), |last| last + 1)
+fn mass(candidates: &[Candidate]) -> f32 {
+    candidates.iter().map(|candidate| candidate.weight).sum()
 }
 
-fn all(logits: &[f32]) -> Vec<u32> {
-    (0..u32::try_from(logits.len()).unwrap_or(u32::MAX)).collect()
+/// The first one with which they weigh more than this.
+fn reaching(candidates: &[Candidate], mut weight: f32) -> Option<Candidate> {
+    candidates.iter().copied().find(|candidate| {
+        weight -= candidate.weight;
+        weight < 0.0
+    })
 }
 
-/// The tokens with the largest logits, sorted; of equal ones the first.
-fn largest(logits: &[f32], count: usize) -> Vec<u32> {
-    let order = |one: &u32, other: &u32| {
-        logits[*other as usize].total_cmp(&logits[*one as usize]).then(one.cmp(other))
-    };
-    let mut tokens = all(logits);
-    if 0 < count && count < tokens.len() {
-        tokens.select_nth_unstable_by(count - 1, order);
+/// The least likely of the likeliest ones that together have this weight; `None` where it takes all. Only its class is
+/// sorted: to sort the vocabulary takes as long as the model needs for a token.
+fn last_of_nucleus(candidates: &[Candidate], mut wanted: f32) -> Option<Candidate> {
+    let mut masses = [0_f32; CLASSES];
+    candidates.iter().for_each(|candidate| masses[candidate.class()] += candidate.weight);
+    let class = masses.iter().rposition(|mass| {
+        let is_enough = wanted <= *mass;
+        if !is_enough {
+            wanted -= mass;
+        }
+        is_enough
+    })?;
+    let mut of_class: Vec<_> =
+        candidates.iter().copied().filter(|candidate| candidate.class() == class).collect();
+    of_class.sort_unstable_by_key(|candidate| candidate.rank());
+    reaching(&of_class, wanted.next_down()).or(of_class.last().copied())
+}
+
+/// The tokens with the largest logits, and those logits, sorted; of equal ones the first.
+fn largest(logits: &[f32], count: usize) -> Vec<(u32, f32)> {
+    let order = |one: &(u32, f32), other: &(u32, f32)| other.1.total_cmp(&one.1).then(one.0.cmp(&other.0));
+    let Some(last) = count.checked_sub(1) else { return Vec::new() };
+    let mut best = Vec::with_capacity(logits.len().min(2 * count));
+    // What is not above the last of the best so far is passed over: soon that is nearly all.
+    let mut least: Option<f32> = None;
+    for (token, logit) in (0..u32::MAX).zip(logits.iter().copied()) {
+        if least.is_some_and(|least| logit <= least) {
+            continue;
+        }
+        best.push((token, logit));
+        if best.len() == 2 * count {
+            least = Some(best.select_nth_unstable_by(last, order).1.1);
+            best.truncate(count);
+        }
     }
-    tokens.truncate(count);
-    tokens.sort_unstable_by(order);
-    tokens
+    best.sort_unstable_by(order);
+    best.truncate(count);
+    best
 }
 
 /// The first of the largest.
@@ -275,6 +310,36 @@ mod tests {
         let mut sampler = Sampler::new(Sampling { top_p: 0.9, ..WARM }, 1, None, &[], &[]);
         let tokens: BTreeSet<u32> = (0..5000).map(|_| sampler.choose(&mut [0.0; 1000]).token).collect();
         assert!(tokens.len() > 800 && tokens.iter().all(|token| *token < 901), "{}", tokens.len());
+    }
+
+    #[test]
+    fn the_likeliest_tokens_are_those_that_sorting_the_vocabulary_gives() {
+        let mut random = Random(3);
+        // Whole sixteenths, so that some are equal.
+        let logits: Vec<f32> = (0..5000).map(|_| (random.next() * -200.0).round() / 16.0).collect();
+        let mut sorted: Vec<(u32, f32)> = (0..).zip(logits.iter().copied()).collect();
+        sorted.sort_by(|one, other| other.1.total_cmp(&one.1));
+        for count in [0, 1, 40, 2500, 4999, 6000] {
+            assert_eq!(largest(&logits, count), sorted[..count.min(5000)], "{count}");
+        }
+        let candidate = |(token, logit): (u32, f32)| Candidate { token, weight: logit.exp() };
+        let all: Vec<_> = (0..).zip(logits).map(candidate).collect();
+        let sorted: Vec<_> = sorted.into_iter().map(candidate).collect();
+        for at in [0, 1, 30, 700, 1500] {
+            let wanted = mass(&sorted[..at]) + sorted[at].weight / 2.0;
+            assert_eq!(last_of_nucleus(&all, wanted).unwrap().token, sorted[at].token, "{at}");
+        }
+    }
+
+    #[test]
+    fn logits_that_are_no_numbers_give_a_token_all_the_same() {
+        for odd in [f32::NAN, f32::INFINITY, f32::NEG_INFINITY] {
+            for top_k in [0, 2] {
+                let mut sampler = Sampler::new(Sampling { top_k, top_p: 0.5, ..WARM }, 7, Some(2), &[], &[]);
+                assert!(sampler.choose(&mut [odd; 9]).token < 9);
+                assert!(sampler.choose(&mut [1.0, odd, 2.0]).token < 3);
+            }
+        }
     }
 
     #[test]
