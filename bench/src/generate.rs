@@ -57,9 +57,9 @@ pub(crate) struct Args {
     /// The `lineside` binary [default: beside this one]
     #[arg(long)]
     pub(crate) lineside: Option<PathBuf>,
-    /// The ONNX Runtime library
+    /// The ONNX Runtime library [default: the one that `lineside runtime show` names]
     #[arg(long)]
-    pub(crate) onnxruntime: PathBuf,
+    pub(crate) onnxruntime: Option<PathBuf>,
     /// Another server, as NAME=ADDRESS; bench/peers/generate starts some
     #[arg(long, value_name = "NAME=ADDRESS")]
     pub(crate) peer: Vec<String>,
@@ -92,7 +92,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     if !folder.exists() {
         bail!("{} is not there: `just models {MODEL}` makes it", folder.display());
     }
-    let up = Up::start(&binary, &args.onnxruntime, &[(MODEL, &folder)])?;
+    let library = match &args.onnxruntime {
+        Some(library) => library.clone(),
+        None => lineside_node::runtime::find(None)?.path,
+    };
+    let up = Up::start(&binary, &library, &[(MODEL, &folder)])?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let until = now() + READY_WITHIN;
     while let Err(error) = runtime.block_on(text(up.http(), &prompt(0, 5), 1)) {
