@@ -33,9 +33,9 @@ simulate seeds="0..20000":
 simulate-one seed:
     LINESIDE_SIM_SEED={{seed}} cargo test -p lineside-tests --test simulation one_seed -- --nocapture
 
-# Texts by a language model under mixed load for a while: the memory of its member stays flat.
-long minutes="10":
-    LINESIDE_LONG_MINUTES={{minutes}} cargo test --workspace --test stories texts_of_all_lengths -- --nocapture
+# Texts under mixed load for a while: the memory of their member stays flat. The model is smollm2, or the tiny and fast talk.
+long minutes="10" model="smollm2": (models "smollm2")
+    LINESIDE_LONG_MINUTES={{minutes}} LINESIDE_LONG_MODEL={{model}} cargo test --workspace --test stories texts_of_all_lengths -- --nocapture
 
 # Machines of their own: network namespaces on one bridge. Needs root, iproute2 and nftables. Arguments name a story.
 netns *args="":
@@ -105,10 +105,10 @@ sample-models:
     python3 -B models/make.py
     python3 -B models/make.py --check
 
-# Measurements against peers, as ratios: table (all targets in one go), rpc, gateway, forms, engine, jobs, copies, failover, json or start; see docs/performance.md.
+# Measurements against peers, as ratios: table (all targets in one go), rpc, gateway, forms, engine, generate, jobs, copies, failover, json or start; see docs/performance.md.
 bench what="table" *args="":
     cargo build --profile dist -p lineside -p lineside-bench
-    target/dist/lineside-bench {{what}} {{args}}
+    {{ if what == "generate" { "bench/peers/generate" } else { "target/dist/lineside-bench " + what } }} {{args}}
 
 # A cluster on this machine under load, while members and links fail as a seed says; arguments are of `lineside torture`.
 torture minutes="10" *args="":

@@ -36,7 +36,9 @@ use std::{
 
 use lineside_wire::{InvalidTensor, Tensor, TensorSpec};
 
-pub(crate) use decoder::{Decoder, DecoderInfo, DecoderSpec, Logits, Next, TensorNames};
+pub(crate) use decoder::{
+    Capacity, Decoder, DecoderInfo, DecoderSpec, KeptRow, Layout, Logits, Next, Resize, TensorNames,
+};
 pub(crate) use kept::forget as forget_kept;
 pub(crate) use library::{LibraryError, OnnxRuntime};
 pub(crate) use trim::varint;

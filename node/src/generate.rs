@@ -9,7 +9,7 @@
 //!
 //! A [`Generator`] is a folder as people have it, of ONNX Runtime GenAI or of Hugging Face, that was loaded. Texts of several
 //! callers are written together: a new prompt joins between two tokens, and an ended one makes room at once. What a caller
-//! gets does not depend on the others, but for rounding: of two tokens that are as good as equally likely, either may come.
+//! gets does not depend on the others.
 //!
 //! Limits: 64 requests that wait; 16 stop texts of 256 bytes; prompt and answer
 //! together end with the model's context.
@@ -48,6 +48,8 @@ mod stop;
 mod template;
 #[cfg(test)]
 mod tests;
+mod threading;
+mod timing;
 mod tokens;
 mod tools;
 mod worker;
@@ -82,8 +84,10 @@ pub use tools::ToolChoice;
 
 pub(crate) use constraint::{MARK as GRAMMAR_MARK, child as prepare_grammar};
 pub(crate) use folder::{defect_in, folder_of, graph_in};
-pub(crate) use opening::config;
+pub(crate) use opening::{config, cores};
 pub(crate) use serve::TextsRunning;
+pub(crate) use threading::{ThreadChoice, Threading};
+pub(crate) use timing::{Resources, choose_threads};
 
 use crate::{
     engine::{Decoder, DecoderInfo, DecoderSpec, OnnxRuntime, STACK_BYTES, Stopper},
@@ -112,6 +116,8 @@ pub struct GeneratorConfig {
     pub rows: NonZeroUsize,
     /// Threads that compute.
     pub threads: NonZeroUsize,
+    /// Whether they spin while a token is computed: faster for small models, at the cost of others that want the cores.
+    pub spinning: bool,
     /// Most tokens of a prompt and its answer; `None` is the model's own.
     pub context_max: Option<NonZeroUsize>,
     /// Most bytes of the cache for what was read and written. Only what is used takes memory.
@@ -127,7 +133,8 @@ impl GeneratorConfig {
         Self {
             library,
             rows: NonZeroUsize::new(8).expect("eight is not zero"),
-            threads: thread::available_parallelism().unwrap_or(NonZeroUsize::MIN),
+            threads: cores(),
+            spinning: true,
             context_max: None,
             cache_bytes_max: 4 << 30,
             schema_trial: None,
@@ -163,7 +170,7 @@ pub enum GeneratorError {
 pub struct GeneratorInfo {
     /// Most tokens of a prompt and its answer.
     pub context: usize,
-    /// Texts that are written at once.
+    /// Texts that are written at once, unless one is too long for that.
     pub rows: usize,
     /// Memory of one token while its text is kept.
     pub token_bytes: usize,
@@ -195,26 +202,14 @@ impl Generator {
     /// See [`GeneratorError`].
     pub fn open(folder: &Path, config: &GeneratorConfig) -> Result<Self, GeneratorError> {
         let folder = TextFolder::read(folder)?;
-        let runtime =
-            OnnxRuntime::load(&config.library).map_err(|error| GeneratorError::Library(error.to_string()))?;
-        let spec = DecoderSpec {
-            graph: folder.graph.clone(),
-            names: folder.names.clone(),
-            head_size: folder.head_size,
-            rows: config.rows.get(),
-            context: config.context_max.map_or(folder.context, |max| folder.context.min(max.get())),
-            cache_bytes_max: config.cache_bytes_max,
-            threads: config.threads.get(),
-        };
         // The engine's own threads have the priority of the one that opens the model.
         let open = || {
             yield_to_the_network();
-            runtime.open_decoder(&spec)
+            open_decoder(&folder, config)
         };
         let decoder = thread::scope(|scope| {
             let opener = text_thread("lineside-text").spawn_scoped(scope, open)?;
-            let opened = opener.join().expect("the engine's panics are caught");
-            opened.map_err(|error| GeneratorError::Model(error.to_string()))
+            opener.join().expect("the engine's panics are caught")
         })?;
         Self::start(folder, decoder, config.schema_trial.clone())
     }
@@ -229,7 +224,8 @@ impl Generator {
         decoder
             .read(0, 0, &[end_tokens.first().copied().unwrap_or_default()])
             .map_err(|error| GeneratorError::Model(format!("the model fails on its first token: {error}")))?;
-        let DecoderInfo { rows, context, token_bytes, findings } = decoder.info().clone();
+        let DecoderInfo { capacity: cache, token_bytes, findings } = decoder.info().clone();
+        let (rows, context) = (cache.usual().rows, cache.context);
         let calls_tools = template.as_ref().is_some_and(|template| template.tool_syntax().is_some());
         let chats = template.is_some();
         let info = GeneratorInfo { context, rows, token_bytes, chats, calls_tools, findings, files };
@@ -238,13 +234,13 @@ impl Generator {
         let stopper = decoder.stopper();
         let (unread, to_read) = bounded(WAITING_MAX);
         let (orders, taken) = bounded(WAITING_MAX);
-        let limits = Limits { rows, tokens: rows * context, waiting: WAITING_MAX };
+        let limits = Limits { cache, waiting: WAITING_MAX };
         let reader = Reader {
             tokenizer: Arc::clone(&tokenizer),
             template,
             constraints: Constraints::new(Arc::clone(&tokenizer), end_tokens.clone(), schema_trial),
             sampling,
-            context,
+            cache,
             unread: to_read,
             orders,
         };
@@ -280,13 +276,18 @@ impl Generator {
     /// What is wrong with the request, or that too many wait. What only a look at the prompt tells is the outcome of the
     /// [`Generation`]: that it is too long, or that the chat template refuses it.
     pub fn generate(&self, request: GenerateRequest) -> Result<Generation, Fault> {
+        self.generate_counted(request, TextsRunning::default())
+    }
+
+    /// The same; a long text adds the rows that it displaces to `load`.
+    fn generate_counted(&self, request: GenerateRequest, load: TextsRunning) -> Result<Generation, Fault> {
         check(&request)?;
         // Room for all of it: a caller who does not read holds up nobody.
         let (tokens, written) = mpsc::channel(self.info.context);
         let (outcome, end) = oneshot::channel();
         let id = self.requests.fetch_add(1, Ordering::Relaxed);
         let seed = RandomState::new().hash_one(id);
-        match self.unread.try_send(Unread { id, request, seed, tokens, outcome }) {
+        match self.unread.try_send(Unread { id, request, seed, tokens, outcome, load }) {
             Ok(()) => Ok(Generation { tokens: written, end }),
             Err(TrySendError::Full(_)) => Err(busy()),
             Err(TrySendError::Disconnected(_)) => Err(gone()),
@@ -303,6 +304,22 @@ impl Generator {
         self.closing.store(true, Ordering::Release);
         self.stopper.stop();
     }
+}
+
+fn open_decoder(folder: &TextFolder, config: &GeneratorConfig) -> Result<Box<dyn Decoder>, GeneratorError> {
+    let runtime =
+        OnnxRuntime::load(&config.library).map_err(|error| GeneratorError::Library(error.to_string()))?;
+    let spec = DecoderSpec {
+        graph: folder.graph.clone(),
+        names: folder.names.clone(),
+        head_size: folder.head_size,
+        rows: config.rows.get(),
+        context: config.context_max.map_or(folder.context, |max| folder.context.min(max.get())),
+        cache_bytes_max: config.cache_bytes_max,
+        threads: config.threads.get(),
+        spinning: config.spinning,
+    };
+    runtime.open_decoder(&spec).map_err(|error| GeneratorError::Model(error.to_string()))
 }
 
 fn text_thread(name: &str) -> thread::Builder {

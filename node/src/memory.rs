@@ -1,4 +1,4 @@
-//! How much memory this process holds.
+//! How much memory this process holds, and could have.
 
 use std::fs;
 
@@ -10,6 +10,11 @@ pub(crate) fn resident_bytes() -> Option<u64> {
 /// Bytes that the process may write to, held or not: what a limit on its data counts. `None` where the system does not say.
 pub(crate) fn written_bytes() -> Option<u64> {
     told("VmData:", &fs::read_to_string("/proc/self/status").ok()?)
+}
+
+/// Bytes that the machine can give without swapping. `None` where the system does not say.
+pub(crate) fn available_bytes() -> Option<u64> {
+    told("MemAvailable:", &fs::read_to_string("/proc/meminfo").ok()?)
 }
 
 fn told(what: &str, status: &str) -> Option<u64> {

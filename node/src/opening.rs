@@ -234,7 +234,7 @@ impl ModelOpener {
         };
         let measured = guarded(|| measure::measure(session.as_mut(), &settings.warmup, &settings.batching));
         match measured {
-            Ok(Ok(measured)) => TrialResult { measured, memory_bytes: 0 },
+            Ok(Ok(measured)) => TrialResult { measured, ..TrialResult::default() },
             Ok(Err(_)) | Err(_) => TrialResult::default(),
         }
     }

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A model that makes ONNX Runtime abort, that takes all memory or never ends takes only the trial with it. The trial opens
-//! the model, warms it up, measures it (`measure`) and reports; what it found is kept on disk under the
+//! the model, warms it up, measures it (`measure`, `generate::timing`) and reports; what it found is kept on disk under the
 //! model's hash, so that the next start need not try again. What failed is not kept: the next machine, or the next hour,
 //! may have the memory.
 //!
@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use findings::DIRECTORY as FINDINGS;
 
 use crate::{
+    generate::{ThreadChoice, cores, folder_of},
     measure::Measurement,
     repository::Files,
     scan::ScannedModel,
@@ -58,6 +59,9 @@ pub(crate) struct TrialResult {
     pub(crate) measured: Measurement,
     /// What the model took of memory, in bytes: one session of it, loaded and run.
     pub(crate) memory_bytes: u64,
+    /// Of a language model.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) threads: Option<ThreadChoice>,
 }
 
 /// What there is to be tried, and with what.
@@ -118,7 +122,8 @@ pub(crate) fn try_out(config: &TrialConfig, subject: &Subject<'_>) -> Result<Tri
     };
     match parent::run(config, &order)? {
         Finding::Good(tried) => {
-            if let Some(place) = place {
+            let is_provisional = tried.threads.as_ref().is_some_and(|threads| threads.is_provisional);
+            if let Some(place) = place.filter(|_| !is_provisional) {
                 findings::write(&place, &tried);
             }
             Ok(tried)
@@ -130,9 +135,12 @@ pub(crate) fn try_out(config: &TrialConfig, subject: &Subject<'_>) -> Result<Tri
     }
 }
 
-/// Settings that decide what a trial finds.
-fn decisive(settings: &Settings) -> String {
-    let Settings { instances, batching, execution, warmup, .. } = settings;
+/// What decides the findings of a trial, beside the model and the library.
+fn decisive(model: &Path, settings: &Settings) -> String {
+    let Settings { instances, batching, execution, warmup, generate, .. } = settings;
+    if folder_of(model).is_some() {
+        return format!("{:?} {:?} {execution:?} {}", generate.threads, generate.spinning, cores());
+    }
     format!("{instances:?} {batching:?} {execution:?} {warmup:?}")
 }
 

@@ -9,22 +9,21 @@ use lineside_node::{
     GeneratorConfig, Prompt, TemplateOptions, runtime,
 };
 
-/// The model, loaded once; `None` where it was not fetched, which continuous integration has to do.
+/// The model; `None` where it was not fetched, which continuous integration has to do.
+fn load() -> Option<Generator> {
+    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../models/real/smollm2/1");
+    if !folder.join("model.onnx").is_file() {
+        assert!(std::env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{} is missing", folder.display());
+        println!("not run: `just models smollm2` makes the model");
+        return None;
+    }
+    let library = runtime::ensure(None, &mut |line| println!("{line}")).unwrap().path;
+    Some(Generator::open(&folder, &GeneratorConfig::new(library)).unwrap_or_else(|error| panic!("{error}")))
+}
+
+/// The same, loaded once for all tests.
 fn model() -> Option<&'static Generator> {
     static MODEL: OnceLock<Option<Generator>> = OnceLock::new();
-    let load = || {
-        let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../models/real/smollm2/1");
-        if !folder.join("model.onnx").is_file() {
-            assert!(std::env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{} is missing", folder.display());
-            println!("not run: `just models smollm2` makes the model");
-            return None;
-        }
-        let library = runtime::ensure(None, &mut |line| println!("{line}")).unwrap().path;
-        Some(
-            Generator::open(&folder, &GeneratorConfig::new(library))
-                .unwrap_or_else(|error| panic!("{error}")),
-        )
-    };
     MODEL.get_or_init(load).as_ref()
 }
 
@@ -49,10 +48,6 @@ async fn all(mut answer: Generation) -> (Vec<GeneratedToken>, Finished) {
     (tokens, answer.finish().await.unwrap())
 }
 
-async fn tokens(answer: Generation) -> Vec<u32> {
-    all(answer).await.0.iter().map(|token| token.token).collect()
-}
-
 /// What Python's ONNX Runtime gives for this prompt, the likeliest token each time. None of them is a near thing: the next
 /// one is 1.0 behind at least.
 const COUNTED: [u32; 24] =
@@ -74,49 +69,36 @@ async fn the_tokens_are_those_of_a_reference_run() {
     assert_eq!((told.likeliest.len(), &told.likeliest[0]), (2, &told.chosen));
 }
 
-/// Prompts are read in smaller pieces while others write, which rounds differently: where two tokens are as good as equally
-/// likely, the other one may be taken, and the texts part.
-fn agree(written: &[u32], alone: &[GeneratedToken], question: &str) {
-    const NEAR: f32 = 0.2;
-    let Some(at) = written.iter().zip(alone).position(|(written, alone)| *written != alone.token) else {
-        return assert_eq!(written.len(), alone.len(), "{question}");
-    };
-    let told = alone[at].logprobs.as_ref().unwrap();
-    let other = told.likeliest.iter().find(|likely| likely.token == written[at]);
-    let is_near = other.is_some_and(|other| told.chosen.logprob - other.logprob < NEAR);
-    assert!(is_near, "{question}: token {at} is {}, and alone {told:?}", written[at]);
-}
-
 #[tokio::test]
-async fn a_text_is_the_same_whoever_else_is_served() {
-    let Some(model) = model() else { return };
+async fn a_text_is_the_same_to_the_last_bit_whoever_else_is_served() {
+    let (Some(model), Some(alone)) = (model(), load()) else { return };
     let questions = [
         "Why do ball bearings wear out?".to_owned(),
         "List three colours.".to_owned(),
-        format!("Sum this up: {}", "The weld of part seven is late. ".repeat(12)),
+        format!("Sum this up: {}", "The weld of part seven is late. ".repeat(24)),
         "Say hello.".to_owned(),
         "Count from one to ten.".to_owned(),
     ];
-    let mut alone = Vec::new();
-    for question in &questions {
-        let request = GenerateRequest {
-            prompt: chat(question),
-            max_tokens: Some(24),
-            logprobs: Some(5),
-            ..GenerateRequest::default()
-        };
-        alone.push(all(model.generate(request).unwrap()).await.0);
-    }
-    // Each joins while those before it are being written.
+    let ask = |model: &Generator, question: &str| {
+        let prompt = chat(question);
+        let request =
+            GenerateRequest { prompt, max_tokens: Some(24), logprobs: Some(5), ..GenerateRequest::default() };
+        model.generate(request).unwrap()
+    };
+    // Each joins while those before it are being written, and its prompt is read in small pieces.
     let mut together = Vec::new();
     for question in &questions {
-        let mut answer = ask(model, chat(question), 24);
-        let first = answer.next().await.unwrap();
-        together.push((first.token, answer));
+        let mut answer = ask(model, question);
+        together.push((answer.next().await.unwrap(), answer));
     }
-    for (((first, answer), alone), question) in together.into_iter().zip(alone).zip(&questions) {
-        let written = [vec![first], tokens(answer).await].concat();
-        agree(&written, &alone, question);
+    let mut written = Vec::new();
+    for (first, answer) in together {
+        written.push([vec![first], all(answer).await.0].concat());
+    }
+    for (question, written) in questions.iter().zip(written) {
+        for how in ["read whole", "kept from before"] {
+            assert_eq!(all(ask(&alone, question)).await.0, written, "{question}, {how}");
+        }
     }
 }
 

@@ -177,6 +177,9 @@ pub struct TokenLogprob {
     pub token: u32,
     /// Its text by itself.
     pub text: String,
+    /// Its bytes, where they are no whole letters; else empty.
+    #[serde(default, with = "serde_bytes", skip_serializing_if = "Vec::is_empty")]
+    pub bytes: Vec<u8>,
     /// Natural logarithm of its probability.
     pub logprob: f32,
 }

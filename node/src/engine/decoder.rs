@@ -6,15 +6,17 @@
 //! ```
 //!
 //! A *row* is the place of one text in the cache. Rows are numbered from 0, and one [`step`](Decoder::step) runs the first
-//! so many of them.
+//! so many of them. How many there are, and how long, is the cache's [`Layout`].
 
 mod graph;
 mod kv_cache;
+mod layout;
+mod pages;
 mod plain;
 mod shared;
 
 use std::{
-    fs, io,
+    io,
     num::NonZeroU16,
     path::{Path, PathBuf},
     sync::{
@@ -24,6 +26,7 @@ use std::{
 };
 
 use half::slice::HalfFloatSliceExt as _;
+use memmap2::MmapMut;
 use ort::{
     session::{NoSelectedOutputs, RunOptions, SessionOutputs, builder::SessionBuilder},
     value::{TensorElementType, ValueType},
@@ -31,7 +34,8 @@ use ort::{
 use tracing::{debug, warn};
 
 use super::{OnnxRuntime, OpenError, RunError, Stopper, explain::explain, guarded};
-use graph::{Graph, Rewritten};
+use graph::Graph;
+pub(crate) use layout::{Capacity, KeptRow, Layout, Resize};
 
 /// A language model that is ready to run. One thread has it.
 pub(crate) trait Decoder: Send {
@@ -56,6 +60,9 @@ pub(crate) trait Decoder: Send {
 
     /// Lets two rows change places, of which the longer one holds so many tokens.
     fn swap(&mut self, one: usize, other: usize, tokens: usize);
+
+    /// Divides the cache anew.
+    fn resize(&mut self, resize: &Resize);
 
     /// Gives the memory of all rows back. They hold nothing then.
     fn release(&mut self);
@@ -94,9 +101,11 @@ pub(crate) struct DecoderSpec {
     pub(crate) rows: usize,
     /// Most tokens of a row.
     pub(crate) context: usize,
-    /// Most bytes of the cache: the context is cut where all rows together would have more.
+    /// Most bytes of the cache: the context is cut where one row would have more.
     pub(crate) cache_bytes_max: usize,
     pub(crate) threads: usize,
+    /// Whether they spin between two operators of a run.
+    pub(crate) spinning: bool,
 }
 
 /// What the graph's inputs and outputs are called; `%d` stands for the number of a layer.
@@ -129,11 +138,9 @@ impl Default for TensorNames {
 }
 
 /// What is known of an opened language model.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DecoderInfo {
-    pub(crate) rows: usize,
-    /// Most tokens of a row.
-    pub(crate) context: usize,
+    pub(crate) capacity: Capacity,
     /// Bytes of the cache for one token.
     pub(crate) token_bytes: usize,
     /// What the person who put the model there should know.
@@ -187,12 +194,21 @@ impl OnnxRuntime {
         let unreadable = |error: io::Error| {
             OpenError::Refused(format!("{} cannot be read: {error}", spec.graph.display()))
         };
-        let bytes = fs::read(&spec.graph).map_err(unreadable)?;
-        let mut graph = graph::look(&bytes, &spec.names.logits)
+        let file = pages::read(&spec.graph).map_err(unreadable)?;
+        let (graph, rewritten) = graph::look(&file, &spec.names.logits)
             .ok_or_else(|| OpenError::NotAModel("no graph in it".to_owned()))?;
-        drop(bytes);
+        let slow_products = rewritten.as_ref().map_or(0, |rewritten| rewritten.slow_products);
+        let rewritten =
+            rewritten.map(|rewritten| pages::join(&rewritten.pieces)).transpose().map_err(unreadable)?;
+        drop(file);
+        let session = self.decoder_session(spec, &graph, rewritten, slow_products).map_err(explain)?;
         let mut findings = Vec::new();
-        let session = self.decoder_session(spec, &mut graph, &mut findings).map_err(explain)?;
+        if slow_products > 0 {
+            findings.push(format!(
+                "{slow_products} of its quantised products had no accuracy_level, which makes them several times slower: \
+                 they run with 4"
+            ));
+        }
         let tensors = Tensors::of(&session, spec)?;
         if !graph.has_group_query {
             findings.push(
@@ -202,19 +218,16 @@ impl OnnxRuntime {
             );
         }
         let token_bytes: usize = tensors.caches.iter().map(CacheTensor::token_bytes).sum();
-        let fitting = spec.cache_bytes_max / (token_bytes * spec.rows).max(1);
-        if fitting < spec.context {
-            findings.push(format!(
-                "its context of {} tokens is cut to {fitting}: {} texts at once have no more room in {} MiB",
-                spec.context,
-                spec.rows,
-                spec.cache_bytes_max >> 20
-            ));
-        }
-        let info = DecoderInfo { rows: spec.rows, context: spec.context.min(fitting), token_bytes, findings };
+        let capacity = capacity(spec, token_bytes, &mut findings)?;
+        let info = DecoderInfo { capacity, token_bytes, findings };
         let halt = Arc::new(Halt::new().map_err(explain)?);
         if graph.has_group_query {
-            Ok(Box::new(shared::SharedDecoder::new(session, tensors, info, halt, graph.mixes_rows)))
+            let decoder = shared::SharedDecoder::new(session, tensors, info, halt, graph.mixes_rows);
+            Ok(Box::new(decoder.map_err(|error| {
+                OpenError::Refused(format!(
+                    "the system reserves no memory for its cache: {error}; lower generate.cache_bytes_max"
+                ))
+            })?))
         } else {
             Ok(Box::new(plain::PlainDecoder::new(session, tensors, info, halt)))
         }
@@ -223,23 +236,16 @@ impl OnnxRuntime {
     fn decoder_session(
         &self,
         spec: &DecoderSpec,
-        graph: &mut Graph,
-        findings: &mut Vec<String>,
+        graph: &Graph,
+        rewritten: Option<MmapMut>,
+        slow_products: usize,
     ) -> ort::Result<ort::session::Session> {
         let mut builder = self.decoder_builder(spec)?;
         if graph.has_signed_products && !has_vnni() {
             // Without these instructions, products of 8-bit numbers overflow in 16 bits, and the text is garbage.
             builder = builder.with_config_entry("session.x64quantprecision", "1")?;
         }
-        let Some(Rewritten { bytes, slow_products }) = graph.rewritten.take() else {
-            return builder.commit_from_file(&spec.graph);
-        };
-        if slow_products > 0 {
-            findings.push(format!(
-                "{slow_products} of its quantised products had no accuracy_level, which makes them several times slower: \
-                 they run with 4"
-            ));
-        }
+        let Some(bytes) = rewritten else { return builder.commit_from_file(&spec.graph) };
         let folder = spec.graph.parent().unwrap_or(Path::new("."));
         let mut builder = builder.with_config_entry(
             "session.model_external_initializers_file_folder_path",
@@ -259,14 +265,45 @@ impl OnnxRuntime {
         Ok(ort::session::Session::builder(&self.environment)?
             .with_intra_threads(spec.threads.max(1))?
             .with_inter_threads(1)?
-            // A token is hundreds of short products. With threads that sleep between two of them it takes a tenth longer.
-            // Between two tokens they sleep, and leave the cores to the other models.
-            .with_intra_op_spinning(spec.threads > 1)?
+            .with_intra_op_spinning(spec.spinning && spec.threads > 1)?
+            // Between two tokens they sleep in any case, and leave the cores to the other models.
             .with_config_entry("session.force_spinning_stop", "1")?
             .with_inter_op_spinning(false)?
             // It keeps a plan of the memory for each length that a text ever had, and no length comes twice in a row.
             .with_memory_pattern(false)?)
     }
+}
+
+/// What the cache's memory has room for.
+///
+/// # Errors
+/// Not even a token and its answer.
+fn capacity(
+    spec: &DecoderSpec,
+    token_bytes: usize,
+    findings: &mut Vec<String>,
+) -> Result<Capacity, OpenError> {
+    let tokens = spec.cache_bytes_max / token_bytes.max(1);
+    let cache = format!("its cache of {} MiB (generate.cache_bytes_max)", spec.cache_bytes_max >> 20);
+    if tokens < 2 {
+        return Err(OpenError::Refused(format!(
+            "{cache} has no room for a text: a token takes {token_bytes} bytes"
+        )));
+    }
+    let capacity = Capacity::new(spec.rows, spec.context, tokens);
+    if capacity.context < spec.context {
+        findings.push(format!(
+            "its context of {} tokens is cut to the {tokens} that {cache} holds",
+            spec.context
+        ));
+    }
+    let Layout { rows, row_tokens } = capacity.usual();
+    if row_tokens < capacity.context {
+        findings.push(format!(
+            "{cache} holds {rows} texts of {row_tokens} tokens: beside a longer one, fewer are written"
+        ));
+    }
+    Ok(capacity)
 }
 
 #[cfg(target_arch = "x86_64")]

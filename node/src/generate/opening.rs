@@ -4,7 +4,10 @@ use std::{num::NonZeroUsize, path::Path, thread};
 
 use lineside_wire::{Datatype, EngineInfo, TensorSpec, TextModel};
 
-use super::{Generator, GeneratorConfig, GeneratorInfo, SchemaTrial};
+use super::{
+    Generator, GeneratorConfig, GeneratorInfo, SchemaTrial,
+    threading::{NotCompared, ThreadChoice, Threading, choose},
+};
 use crate::{
     batcher::Rules,
     engine::{Options, Signature},
@@ -16,19 +19,25 @@ use crate::{
     trial::TrialResult,
 };
 
+/// The cores that this process may use.
+pub(crate) fn cores() -> NonZeroUsize {
+    thread::available_parallelism().unwrap_or(NonZeroUsize::MIN)
+}
+
 /// What a model's settings say of how it writes.
 pub(crate) fn config(
     library: &Path,
     settings: &Settings,
+    Threading { threads, spinning }: Threading,
     schema_trial: Option<SchemaTrial>,
 ) -> GeneratorConfig {
     let count = |number: u32| NonZeroUsize::new(number as usize);
     let settings = &settings.generate;
-    let cores = thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     GeneratorConfig {
         library: library.to_owned(),
         rows: count(settings.texts_max).unwrap_or(NonZeroUsize::MIN),
-        threads: settings.threads.and_then(count).unwrap_or(cores),
+        threads,
+        spinning,
         context_max: settings.tokens_max.and_then(count),
         cache_bytes_max: usize::try_from(settings.cache_bytes_max).unwrap_or(usize::MAX),
         schema_trial,
@@ -54,7 +63,9 @@ impl ModelOpener {
         scanned: &ScannedModel,
         tried: &TrialResult,
     ) -> Result<ReadyVersion, String> {
-        let config = config(&self.library, &settings, self.schema_trial.clone());
+        let untried = || choose(&settings.generate, cores(), |_, _| Err(NotCompared::NoTrial));
+        let ThreadChoice { threading, finding, .. } = tried.threads.clone().unwrap_or_else(untried);
+        let config = config(&self.library, &settings, threading, self.schema_trial.clone());
         let generator = Generator::open(folder, &config).map_err(|error| error.to_string())?;
         let GeneratorInfo { context, rows, token_bytes, chats, calls_tools, findings, files: _ } =
             generator.info();
@@ -64,7 +75,10 @@ impl ModelOpener {
             file_bytes: scanned.bytes,
             memory_bytes: tried.memory_bytes,
             provider: "cpu".to_owned(),
-            finding: scanned.gguf.as_ref().map(|gguf| format!("the model is {gguf}")).unwrap_or_default(),
+            finding: match &scanned.gguf {
+                Some(gguf) => format!("the model is {gguf}; {finding}"),
+                None => finding,
+            },
             threads: count(config.threads.get()),
             versions: Some(policy::told(&settings.versions)),
             warnings: source.warnings().iter().chain(findings).cloned().collect(),

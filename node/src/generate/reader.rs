@@ -18,13 +18,14 @@ use super::{
     },
     sampling::{Sampler, Sampling},
     schedule::Wish,
+    serve::TextsRunning,
     stop::StopTexts,
     template::ChatTemplate,
     tokens::{Detokenizer, TextTokenizer},
     tools::{ToolCallParser, ToolChoice, offered},
     worker::{Answer, Order},
 };
-use crate::statistics::now_ms;
+use crate::{engine::Capacity, statistics::now_ms};
 
 /// A request whose prompt nobody has looked at.
 pub(super) struct Unread {
@@ -34,6 +35,7 @@ pub(super) struct Unread {
     pub(super) seed: u64,
     pub(super) tokens: mpsc::Sender<GeneratedToken>,
     pub(super) outcome: oneshot::Sender<Result<Finished, Fault>>,
+    pub(super) load: TextsRunning,
 }
 
 /// What a request comes to once its prompt was looked at.
@@ -65,8 +67,7 @@ pub(super) struct Reader {
     pub(super) template: Option<ChatTemplate>,
     pub(super) constraints: Constraints,
     pub(super) sampling: Sampling,
-    /// Most tokens of a prompt and its answer.
-    pub(super) context: usize,
+    pub(super) cache: Capacity,
     pub(super) unread: Receiver<Unread>,
     pub(super) orders: Sender<Order>,
 }
@@ -74,7 +75,7 @@ pub(super) struct Reader {
 impl Reader {
     /// Works until nobody can send requests any more.
     pub(super) fn run(self) {
-        for Unread { id, request, seed, tokens, outcome } in &self.unread {
+        for Unread { id, request, seed, tokens, outcome, load } in &self.unread {
             // Who left meanwhile needs no answer.
             if outcome.is_closed() {
                 continue;
@@ -82,7 +83,10 @@ impl Reader {
             match self.read(id, request, seed) {
                 Ok(Read::ToWrite(read)) => {
                     let ToWrite { wish, sampler, constraint, text, usage, tokens_max } = *read;
-                    let answer = Answer { sampler, constraint, text, usage, tokens_max, tokens, outcome };
+                    let _displaced =
+                        load.take(self.cache.usual().rows - self.cache.layout(wish.tokens()).rows);
+                    let answer =
+                        Answer { sampler, constraint, text, usage, tokens_max, tokens, outcome, _displaced };
                     if let Err(refused) = self.orders.send(Order { wish, answer }) {
                         drop(refused.into_inner().answer.outcome.send(Err(gone())));
                     }
@@ -126,7 +130,7 @@ impl Reader {
         let no_room = |fault: Fault| {
             if is_begun { Fault::new(FaultCode::ModelUnavailable, fault.message) } else { fault }
         };
-        let tokens_max = answer_tokens(prompt.len(), max_tokens, self.context).map_err(no_room)?;
+        let tokens_max = answer_tokens(prompt.len(), max_tokens, self.cache).map_err(no_room)?;
         self.check_tokens(&begun.tokens)?;
         let answer_max = tokens_max
             .checked_sub(begun.tokens.len())

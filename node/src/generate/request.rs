@@ -5,6 +5,7 @@ use lineside_wire::{Fault, FaultCode, FinishReason, ToolCall};
 use serde_json::value::RawValue;
 
 use super::{constraint::ResponseFormat, sampling::Sampling, tools::ToolChoice};
+use crate::engine::Capacity;
 
 /// Most stop texts of a request, and the longest, in bytes: each is looked for at every token.
 const STOPS_MAX: usize = 16;
@@ -154,6 +155,8 @@ pub struct LikelyToken {
     pub token: u32,
     /// Its text by itself.
     pub text: String,
+    /// Its bytes, where they are no whole letters; else empty.
+    pub bytes: Vec<u8>,
     /// Natural logarithm of its probability.
     pub logprob: f32,
 }
@@ -269,8 +272,9 @@ pub(crate) fn check_prompt(prompt: &Prompt) -> Result<(), Fault> {
 pub(crate) fn answer_tokens(
     prompt: usize,
     max_tokens: Option<usize>,
-    context: usize,
+    cache: Capacity,
 ) -> Result<usize, Fault> {
+    let context = cache.context;
     if prompt == 0 {
         return Err(invalid("the prompt is empty"));
     }
@@ -286,7 +290,11 @@ pub(crate) fn answer_tokens(
              {room}"
         ))),
         Some(wanted) => Ok(wanted),
-        None => Ok(room),
+        // Most callers name no number: with all the room, each of them would have the cache alone.
+        None => {
+            let usual = cache.usual().row_tokens;
+            Ok(usual.saturating_sub(prompt).max(usual.div_ceil(2)).min(room))
+        }
     }
 }
 
@@ -322,13 +330,22 @@ mod tests {
     }
 
     #[test]
+    fn an_answer_without_a_limit_leaves_the_cache_to_others_too() {
+        let cache = Capacity::new(8, 32_000, 16_000);
+        let tokens = [100, 1500, 9000, 15_900].map(|prompt| answer_tokens(prompt, None, cache).unwrap());
+        assert_eq!(tokens, [1900, 1000, 1000, 100]);
+        assert_eq!(answer_tokens(100, Some(15_900), cache), Ok(15_900));
+    }
+
+    #[test]
     fn an_answer_has_room_in_the_context_or_is_refused() {
-        assert_eq!(answer_tokens(10, None, 100), Ok(90));
-        assert_eq!(answer_tokens(10, Some(90), 100), Ok(90));
-        assert!(answer_tokens(10, Some(91), 100).unwrap_err().message.contains("has room for 90"));
-        assert!(answer_tokens(10, Some(usize::MAX), 100).is_err());
-        assert!(answer_tokens(100, Some(1), 100).unwrap_err().message.contains("shorten it"));
-        assert!(answer_tokens(0, Some(1), 100).is_err());
+        let cache = Capacity::new(8, 100, 800);
+        assert_eq!(answer_tokens(10, None, cache), Ok(90));
+        assert_eq!(answer_tokens(10, Some(90), cache), Ok(90));
+        assert!(answer_tokens(10, Some(91), cache).unwrap_err().message.contains("has room for 90"));
+        assert!(answer_tokens(10, Some(usize::MAX), cache).is_err());
+        assert!(answer_tokens(100, Some(1), cache).unwrap_err().message.contains("shorten it"));
+        assert!(answer_tokens(0, Some(1), cache).is_err());
     }
 
     #[test]

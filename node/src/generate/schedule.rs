@@ -7,10 +7,13 @@
 //! Pure state. Rows that answer are always the first ones, so that one run has them all; rows change places to keep it so. A
 //! prompt is read in chunks between two steps: small ones while others answer, so that their texts do not stop. A row that
 //! is free keeps its tokens until its place is needed: the next message of a conversation only reads what is new.
+//!
+//! Requests are admitted by their tokens, those of the prompt and the most that the answer may have: the cache is divided into
+//! as many rows as the longest text leaves room for, and a text that has begun never runs out of it.
 
-use std::time::Duration;
+use std::{cmp::Reverse, mem, time::Duration};
 
-use crate::engine::Next;
+use crate::engine::{Capacity, KeptRow, Layout, Next, Resize};
 
 /// Longest pause that reading a prompt makes in the texts of others.
 const PAUSE_MAX: Duration = Duration::from_millis(150);
@@ -22,6 +25,10 @@ const CHUNK_FIRST: usize = 32;
 /// Tokens of a chunk while nobody answers. More are not faster, and each has logits for the whole vocabulary.
 const CHUNK_MAX: usize = 128;
 
+/// Fewest tokens that are read in one run. ONNX Runtime attends to a single one by other code, which rounds otherwise: an answer
+/// would depend on how its prompt was cut, and so on the other callers.
+const READ_MIN: usize = 2;
+
 /// The priority of requests that name none: in the middle, so that there is something behind them.
 const USUAL_PRIORITY: u8 = 128;
 
@@ -31,10 +38,7 @@ const OLDEST_EVERY: u64 = 4;
 /// What there is room for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limits {
-    /// Texts at once.
-    pub(crate) rows: usize,
-    /// Tokens of all of them together, prompts and answers.
-    pub(crate) tokens: usize,
+    pub(crate) cache: Capacity,
     /// Requests that wait.
     pub(crate) waiting: usize,
 }
@@ -52,7 +56,8 @@ pub(crate) struct Wish {
 }
 
 impl Wish {
-    fn tokens(&self) -> usize {
+    /// Tokens that it may come to have.
+    pub(crate) fn tokens(&self) -> usize {
         self.prompt.len() + self.answer_max
     }
 }
@@ -82,6 +87,8 @@ pub(crate) struct Swap {
 pub(crate) struct Schedule {
     limits: Limits,
     waiting: Vec<Wish>,
+    layout: Layout,
+    /// As many as the layout has.
     rows: Vec<Row>,
     /// How many rows answer: the first ones.
     answering: usize,
@@ -117,17 +124,27 @@ struct Request {
 }
 
 impl Row {
-    /// How many tokens of a prompt it holds. The last one is read in any case: the answer begins with what follows it.
+    /// How many tokens of a prompt it holds. The last ones are read in any case: the answer begins with what follows them.
     fn common(&self, prompt: &[u32]) -> usize {
-        let pairs = self.tokens[..self.held].iter().zip(&prompt[..prompt.len() - 1]);
+        let pairs = self.tokens[..self.held].iter().zip(&prompt[..prompt.len().saturating_sub(READ_MIN)]);
         pairs.take_while(|(held, wanted)| held == wanted).count()
     }
 }
 
 impl Schedule {
     pub(crate) fn new(limits: Limits) -> Self {
-        let rows = (0..limits.rows).map(|_| Row::default()).collect();
-        Self { limits, waiting: Vec::new(), rows, answering: 0, chunk: CHUNK_FIRST, seats: 0, chunks: 0 }
+        let layout = limits.cache.usual();
+        let rows = (0..layout.rows).map(|_| Row::default()).collect();
+        Self {
+            limits,
+            waiting: Vec::new(),
+            layout,
+            rows,
+            answering: 0,
+            chunk: CHUNK_FIRST,
+            seats: 0,
+            chunks: 0,
+        }
     }
 
     /// Takes a request in.
@@ -152,6 +169,32 @@ impl Schedule {
         self.find(id).and_then(|row| self.rows[row].request).map_or(0, |request| request.known)
     }
 
+    /// Divides the cache for the request whose turn it is, where it should be otherwise and the running texts allow it.
+    #[must_use]
+    pub(crate) fn make_room(&mut self) -> Option<Resize> {
+        let next = &self.waiting[self.next_in_turn()?];
+        let needed = self.running().map(|request| request.reserved).fold(next.tokens(), usize::max);
+        // What free rows keep is cut only where their length is in the way.
+        let with_kept = self.rows.iter().map(|row| row.held).fold(needed, usize::max);
+        let mut layouts = [with_kept, needed].into_iter().map(|longest| self.limits.cache.layout(longest));
+        let layout = layouts.find(|layout| self.running().count() < layout.rows)?;
+        if layout == self.layout {
+            return None;
+        }
+        let continued = self.row_for(&next.prompt).filter(|at| self.rows[*at].held > 0);
+        let mut rows: Vec<(usize, Row)> = mem::take(&mut self.rows).into_iter().enumerate().collect();
+        rows.sort_by_key(|(at, row)| Reverse((row.request.is_some(), Some(*at) == continued, row.taken)));
+        rows.truncate(layout.rows);
+        // Those that answer stay the first ones.
+        rows.sort_by_key(|(at, _)| *at);
+        rows.iter_mut().for_each(|(_, row)| row.held = row.held.min(layout.row_tokens));
+        let kept = rows.iter().map(|(at, row)| KeptRow { row: *at, tokens: row.held }).collect();
+        self.rows.extend(rows.into_iter().map(|(_, row)| row));
+        self.rows.resize_with(layout.rows, Row::default);
+        self.layout = layout;
+        Some(Resize { layout, kept })
+    }
+
     /// The part of a prompt that is read now, if there is one to be read.
     pub(crate) fn next_chunk(&mut self) -> Option<Chunk> {
         while self.seat() {}
@@ -165,13 +208,14 @@ impl Schedule {
         };
         let (at, row) = row?;
         let size = if self.answering > 0 { self.chunk } else { CHUNK_MAX };
-        let end = row.tokens.len().min(row.held + size);
+        let all = row.tokens.len();
+        let end = if all <= row.held + size { all } else { (row.held + size).min(all - READ_MIN) };
         Some(Chunk {
             id: row.request?.id,
             row: at,
             past: row.held,
             tokens: row.tokens[row.held..end].to_vec(),
-            is_last: end == row.tokens.len(),
+            is_last: end == all,
         })
     }
 
@@ -252,18 +296,26 @@ impl Schedule {
         (tokens > 0).then_some(Swap { one, other, tokens })
     }
 
-    /// Gives the next request a row, if there is one.
-    fn seat(&mut self) -> bool {
-        let running = || self.rows.iter().filter_map(|row| row.request);
-        let reserved: usize = running().map(|request| request.reserved).sum();
+    fn running(&self) -> impl Iterator<Item = Request> {
+        self.rows.iter().filter_map(|row| row.request)
+    }
+
+    /// The place of the waiting request whose turn it is.
+    fn next_in_turn(&self) -> Option<usize> {
         let turn = |(at, wish): &(usize, &Wish)| {
-            let of_caller = running().filter(|request| request.caller == wish.caller).count();
+            let of_caller = self.running().filter(|request| request.caller == wish.caller).count();
             let rank = if wish.priority == 0 { USUAL_PRIORITY } else { wish.priority };
             (rank, of_caller, *at)
         };
-        let Some((at, next)) = self.waiting.iter().enumerate().min_by_key(turn) else { return false };
-        // Nobody passes one that waits for room: it would wait for ever.
-        let fits = reserved + next.tokens() <= self.limits.tokens || reserved == 0;
+        self.waiting.iter().enumerate().min_by_key(turn).map(|(at, _)| at)
+    }
+
+    /// Gives the next request a row, if there is one.
+    fn seat(&mut self) -> bool {
+        let Some(at) = self.next_in_turn() else { return false };
+        let next = &self.waiting[at];
+        // Nobody passes one that waits for longer rows: it would wait for ever.
+        let fits = next.tokens() <= self.layout.row_tokens;
         let Some(row) = self.row_for(&next.prompt).filter(|_| fits) else { return false };
         let wish = self.waiting.remove(at);
         let known = self.rows[row].common(&wish.prompt);

@@ -25,7 +25,7 @@ use crate::{
     statistics::{Run, now_ms},
 };
 
-/// Counts the texts that a node writes.
+/// Counts the texts that a node writes; a long one also for the rows that there is no room for beside it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TextsRunning(watch::Sender<u32>);
 
@@ -40,18 +40,22 @@ impl TextsRunning {
         drop(self.0.subscribe().wait_for(|count| *count == 0).await);
     }
 
-    fn begin(&self) -> RunningText {
-        self.0.send_modify(|count| *count += 1);
-        RunningText(self.0.clone())
+    pub(super) fn take(&self, rows: usize) -> TakenRows {
+        let rows = u32::try_from(rows).unwrap_or_default();
+        self.0.send_modify(|count| *count += rows);
+        TakenRows { count: self.0.clone(), rows }
     }
 }
 
 /// Counts as long as it is there.
-struct RunningText(watch::Sender<u32>);
+pub(super) struct TakenRows {
+    count: watch::Sender<u32>,
+    rows: u32,
+}
 
-impl Drop for RunningText {
+impl Drop for TakenRows {
     fn drop(&mut self) {
-        self.0.send_modify(|count| *count -= 1);
+        self.count.send_modify(|count| *count -= self.rows);
     }
 }
 
@@ -67,7 +71,7 @@ impl NodeState {
                 all.find(|model| model.id.name == params.model && files(model) == begun.files)
             });
             let model = same.map_or_else(|| self.loaded_models.find(&params.model, params.version), Ok)?;
-            let generation = begin(&model, params, &call)?;
+            let generation = begin(&model, params, &call, &self.texts)?;
             Ok((model, generation))
         });
         match begun {
@@ -91,7 +95,7 @@ impl NodeState {
             patience: call
                 .deadline
                 .map_or(CALL_TIME_MAX, |deadline| deadline.saturating_duration_since(call.arrived)),
-            _running: self.texts.begin(),
+            _running: self.texts.take(1),
         };
         Served::Later(Box::pin(text.send(generation, call.reply)))
     }
@@ -101,7 +105,12 @@ impl NodeState {
 ///
 /// # Errors
 /// Why not, for the peer.
-fn begin(model: &Model, params: GenerateParams, call: &Incoming) -> Result<Generation, Fault> {
+fn begin(
+    model: &Model,
+    params: GenerateParams,
+    call: &Incoming,
+    load: &TextsRunning,
+) -> Result<Generation, Fault> {
     let (params, prompt) = params.received(call.payload.clone())?;
     let generator = model.generator.as_ref().ok_or_else(|| {
         let text = format!("{} writes no texts: it is no language model", model.id.name);
@@ -136,7 +145,7 @@ fn begin(model: &Model, params: GenerateParams, call: &Incoming) -> Result<Gener
         },
         ..GenerateRequest::default()
     };
-    generator.generate(request)
+    generator.generate_counted(request, load.clone())
 }
 
 /// The hash of all files that decide what a text becomes.
@@ -156,7 +165,7 @@ struct Text {
     /// Told in the first item.
     files: Option<String>,
     patience: Duration,
-    _running: RunningText,
+    _running: TakenRows,
 }
 
 /// Why a text does not come to its end.
@@ -208,7 +217,12 @@ impl Text {
             };
             self.first.get_or_insert_with(Instant::now);
             let told = logprobs.into_iter().flat_map(|told| [told.chosen].into_iter().chain(told.likeliest));
-            let told = told.map(|LikelyToken { token, text, logprob }| TokenLogprob { token, text, logprob });
+            let told = told.map(|LikelyToken { token, text, bytes, logprob }| TokenLogprob {
+                token,
+                text,
+                bytes,
+                logprob,
+            });
             let files = self.files.take();
             let logprobs = told.collect();
             let item = GeneratedItem { text, token: Some(token), logprobs, tool_calls, files, end: None };

@@ -12,7 +12,7 @@ use super::{
     tokens::tests::bytes,
     *,
 };
-use crate::engine::{Logits, Next, RunError, TensorNames};
+use crate::engine::{Capacity, Layout, Logits, Next, Resize, RunError, TensorNames};
 
 const VOCABULARY: usize = 257;
 const END: u32 = 256;
@@ -46,8 +46,11 @@ fn likely(tokens: &[u32]) -> Vec<f32> {
 struct Toy {
     info: DecoderInfo,
     rows: Vec<Vec<u32>>,
+    layout: Layout,
     /// Runs until one fails.
     fails_in: Arc<AtomicUsize>,
+    /// Who holds it keeps runs from ending.
+    gate: Arc<tokio::sync::Mutex<()>>,
 }
 
 struct NoStopper;
@@ -59,6 +62,9 @@ impl Stopper for NoStopper {
 
 impl Toy {
     fn logits(&self, rows: std::ops::Range<usize>) -> Result<Logits, RunError> {
+        while self.gate.try_lock().is_err() {
+            thread::yield_now();
+        }
         if self.fails_in.fetch_sub(1, Ordering::Relaxed) == 1 {
             return Err(RunError::Failed("a fuse blew".to_owned()));
         }
@@ -77,7 +83,10 @@ impl Decoder for Toy {
     }
 
     fn read(&mut self, row: usize, past: usize, tokens: &[u32]) -> Result<Logits, RunError> {
-        assert!(past <= self.rows[row].len() && past + tokens.len() <= CONTEXT, "row {row}: {past}");
+        assert!(
+            past <= self.rows[row].len() && past + tokens.len() <= self.layout.row_tokens,
+            "row {row}: {past}"
+        );
         self.rows[row].truncate(past);
         self.rows[row].extend(tokens);
         self.logits(row..row + 1)
@@ -85,11 +94,17 @@ impl Decoder for Toy {
 
     fn step(&mut self, next: &[Next]) -> Result<Logits, RunError> {
         for (row, Next { token, past }) in self.rows.iter_mut().zip(next) {
-            assert!(*past <= row.len() && *past < CONTEXT, "{past} of {}", row.len());
+            assert!(*past <= row.len() && *past < self.layout.row_tokens, "{past} of {}", row.len());
             row.truncate(*past);
             row.push(*token);
         }
         self.logits(0..next.len())
+    }
+
+    fn resize(&mut self, Resize { layout, kept }: &Resize) {
+        self.rows = kept.iter().map(|kept| self.rows[kept.row][..kept.tokens].to_vec()).collect();
+        self.rows.resize(layout.rows, Vec::new());
+        self.layout = *layout;
     }
 
     fn release(&mut self) {
@@ -107,6 +122,7 @@ impl Decoder for Toy {
 struct Line {
     generator: Generator,
     fails_in: Arc<AtomicUsize>,
+    gate: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Line {
@@ -115,6 +131,10 @@ impl Line {
     }
 
     fn with_template(rows: usize, template: Option<&str>) -> Self {
+        Self::with(Capacity::new(rows, CONTEXT, usize::MAX), template)
+    }
+
+    fn with(capacity: Capacity, template: Option<&str>) -> Self {
         let folder = TextFolder {
             head_size: None,
             graph: PathBuf::new(),
@@ -126,10 +146,18 @@ impl Line {
             template: template.map(|source| ChatTemplate::new(source, Marks::default()).unwrap()),
             files: String::new(),
         };
-        let info = DecoderInfo { rows, context: CONTEXT, token_bytes: 4, findings: Vec::new() };
+        let info = DecoderInfo { capacity, token_bytes: 4, findings: Vec::new() };
         let fails_in = Arc::new(AtomicUsize::new(0));
-        let toy = Toy { info, rows: vec![Vec::new(); rows], fails_in: Arc::clone(&fails_in) };
-        Self { generator: Generator::start(folder, Box::new(toy), None).unwrap(), fails_in }
+        let layout = capacity.usual();
+        let gate = Arc::default();
+        let toy = Toy {
+            info,
+            rows: vec![Vec::new(); layout.rows],
+            layout,
+            fails_in: Arc::clone(&fails_in),
+            gate: Arc::clone(&gate),
+        };
+        Self { generator: Generator::start(folder, Box::new(toy), None).unwrap(), fails_in, gate }
     }
 
     fn ask(&self, prompt: &str, max_tokens: usize) -> Generation {
@@ -172,8 +200,9 @@ async fn whole(mut generation: Generation) -> (String, FinishReason) {
 
 #[tokio::test]
 async fn everybody_gets_what_he_would_get_alone() {
-    let line = Line::new(4);
-    for round in 0..5_usize {
+    // In the smaller cache, rows become longer and shorter all the time.
+    let lines = [4 * CONTEXT, 500].map(|tokens| Line::with(Capacity::new(4, CONTEXT, tokens), None));
+    for (round, line) in (0..10_usize).zip(lines.iter().cycle()) {
         let cases: Vec<(String, usize)> = (0..30_usize)
             .map(|number| {
                 let length = (number * 37 + round * 11) % 200 + 1;
@@ -219,6 +248,21 @@ async fn who_leaves_makes_room_at_once() {
     let waits: Vec<_> = (0..20).map(|_| line.ask(">", 200)).collect();
     drop(waits);
     assert_eq!(whole(line.ask("weld", 5)).await, alone("weld", 5));
+}
+
+#[tokio::test]
+async fn a_long_text_counts_in_the_load_for_the_rows_that_it_displaces() {
+    let line = Line::with(Capacity::new(4, CONTEXT, CONTEXT), None);
+    let load = TextsRunning::default();
+    let held = line.gate.lock().await;
+    let long = GenerateRequest { max_tokens: Some(400), ..request(">") };
+    let long = line.generator.generate_counted(long, load.clone()).unwrap();
+    // Prompts are looked at in turn, and this one is refused.
+    assert!(line.send(request("")).unwrap().finish().await.is_err());
+    assert_eq!(load.count(), 2, "two rows of 500 tokens, in the place of four");
+    drop(held);
+    assert_eq!(whole(long).await, alone(">", 400));
+    load.until_none().await;
 }
 
 #[tokio::test]

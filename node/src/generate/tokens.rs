@@ -81,6 +81,14 @@ impl TextTokenizer {
         String::from_utf8_lossy(&spelling.bytes(&word)).into_owned()
     }
 
+    /// The bytes of a token that are no whole letters, which its [`piece`](Self::piece) cannot show; else none.
+    pub(crate) fn part_of_letter(&self, token: u32) -> Vec<u8> {
+        let word = self.tokenizer.id_to_token(token).unwrap_or_default();
+        let bytes = self.spelling.as_ref().map(|spelling| spelling.bytes(&word)).unwrap_or_default();
+        let is_part = str::from_utf8(&bytes).is_err() && self.piece(token).contains(INCOMPLETE);
+        if is_part { bytes } else { Vec::new() }
+    }
+
     /// The text of some tokens, without the marks between messages.
     pub(crate) fn decode(&self, tokens: &[u32]) -> String {
         told(guarded(|| self.tokenizer.decode(tokens, true))).unwrap_or_default()
@@ -245,6 +253,10 @@ pub(crate) mod tests {
         let mut letters = Detokenizer::default();
         assert_eq!(letters.push("é".as_bytes()[0].into(), &tokenizer), "");
         assert_eq!(letters.finish(&tokenizer), "\u{fffd}");
+        assert_eq!(
+            [0xc3, 0x61, 256].map(|token| tokenizer.part_of_letter(token)),
+            [vec![0xc3], vec![], vec![]]
+        );
     }
 
     #[test]

@@ -25,6 +25,7 @@ use super::{
     request::{Finished, GeneratedToken, LikelyToken, Logprobs, Usage},
     sampling::{Chosen, Sampler},
     schedule::{Schedule, Swap, Wish},
+    serve::TakenRows,
     tokens::TextTokenizer,
 };
 use crate::engine::{Decoder, Logits, RunError, guarded};
@@ -50,6 +51,8 @@ pub(super) struct Answer {
     /// Has room for the whole answer.
     pub(super) tokens: mpsc::Sender<GeneratedToken>,
     pub(super) outcome: oneshot::Sender<Result<Finished, Fault>>,
+    /// The rows that there is no room for beside it, in the node's load.
+    pub(super) _displaced: TakenRows,
 }
 
 pub(super) struct Worker {
@@ -140,6 +143,9 @@ impl Worker {
 
     /// Reads a chunk of one prompt.
     fn read(&mut self) {
+        if let Some(resize) = self.schedule.make_room() {
+            self.decoder.resize(&resize);
+        }
         let Some(chunk) = self.schedule.next_chunk() else { return };
         let begun = Instant::now();
         match run(|| self.decoder.read(chunk.row, chunk.past, &chunk.tokens)) {
@@ -241,6 +247,7 @@ fn told(logprobs: &[(u32, f32)], tokenizer: &TextTokenizer) -> Option<Logprobs> 
     let token = |(token, logprob): &(u32, f32)| LikelyToken {
         token: *token,
         text: tokenizer.piece(*token),
+        bytes: tokenizer.part_of_letter(*token),
         logprob: *logprob,
     };
     let (chosen, likeliest) = logprobs.split_first()?;

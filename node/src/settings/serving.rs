@@ -307,13 +307,15 @@ pub(crate) struct Generate {
     pub(crate) tokens_max: Option<u32>,
     /// Most memory for what was read and written, of all texts together.
     pub(crate) cache_bytes_max: u64,
-    /// Threads that compute. Default: one for each core.
+    /// Threads that compute. Default: as measured at load.
     pub(crate) threads: Option<u32>,
+    /// Whether they spin while a token is computed. Default: as measured at load.
+    pub(crate) spinning: Option<bool>,
 }
 
 impl Default for Generate {
     fn default() -> Self {
-        Self { texts_max: 8, tokens_max: None, cache_bytes_max: 4 << 30, threads: None }
+        Self { texts_max: 8, tokens_max: None, cache_bytes_max: 4 << 30, threads: None, spinning: None }
     }
 }
 

@@ -156,6 +156,11 @@ struct Folder {
 
 /// A folder as on Hugging Face, loaded.
 fn folder(attention: Attention) -> Folder {
+    with_cache(attention, 8 * CONTEXT)
+}
+
+/// The same, with a cache of so many tokens.
+fn with_cache(attention: Attention, tokens: usize) -> Folder {
     let home = tempfile::tempdir().unwrap();
     let put = |name: &str, bytes: &[u8]| fs::write(home.path().join(name), bytes).unwrap();
     let config =
@@ -163,7 +168,12 @@ fn folder(attention: Attention) -> Folder {
     put("config.json", config.as_bytes());
     put("tokenizer.json", &bytes_file());
     put("model.onnx", &model(attention));
-    let config = GeneratorConfig { threads: 1.try_into().unwrap(), ..GeneratorConfig::new(library()) };
+    let cache_bytes_max = tokens * 2 * WIDTH * size_of::<f32>();
+    let config = GeneratorConfig {
+        threads: 1.try_into().unwrap(),
+        cache_bytes_max,
+        ..GeneratorConfig::new(library())
+    };
     let generator = Generator::open(home.path(), &config).unwrap_or_else(|error| panic!("{error}"));
     Folder { _home: home, generator }
 }
@@ -198,16 +208,27 @@ fn prompts() -> Vec<String> {
 
 #[tokio::test]
 async fn every_text_is_the_one_its_caller_would_get_alone() {
-    for attention in [Attention::GroupQuery, Attention::Plain] {
+    // The smaller cache has eight rows of 100 tokens, or three for the longest texts.
+    let caches = |attention| [(attention, 8 * CONTEXT), (attention, 800)];
+    for (attention, cache) in [Attention::GroupQuery, Attention::Plain].into_iter().flat_map(caches) {
         let alone = folder(attention);
-        let together = folder(attention);
+        let together = with_cache(attention, cache);
         let answers: Vec<_> =
             (0..).zip(prompts()).map(|(seed, prompt)| together.ask(&prompt, 60, seed)).collect();
         for ((seed, prompt), answer) in (0..).zip(prompts()).zip(answers) {
             let expected = tokens(alone.ask(&prompt, 60, seed)).await;
-            assert_eq!(tokens(answer).await, expected, "{attention:?} {prompt:?}");
+            assert_eq!(tokens(answer).await, expected, "{attention:?} {cache} {prompt:?}");
         }
     }
+}
+
+#[test]
+fn a_cache_that_is_too_small_for_the_context_says_what_it_holds() {
+    let small = with_cache(Attention::GroupQuery, 200);
+    let info = small.generator.info();
+    assert_eq!((info.context, info.rows), (200, 8));
+    assert!(info.findings[0].contains("300 tokens is cut to the 200"), "{info:?}");
+    assert!(info.findings[1].contains("holds 8 texts of 25 tokens"), "{info:?}");
 }
 
 #[tokio::test]

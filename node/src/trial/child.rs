@@ -8,13 +8,17 @@ use std::{
 };
 
 use rustix::process::{Signal, nice, set_parent_process_death_signal};
+use tokio::time::Instant;
 
 use super::{Finding, Order, TrialResult, messages};
 use crate::{
     engine::{Engine as _, MESSAGE_CHARS_MAX, OnnxRuntime, Options, STACK_BYTES, clipped, guarded},
-    generate::{self, GRAMMAR_MARK, Generator, GeneratorConfig, folder_of, prepare_grammar},
+    generate::{
+        self, GRAMMAR_MARK, Generator, GeneratorConfig, Resources, Threading, choose_threads, cores,
+        folder_of, prepare_grammar,
+    },
     measure::{measure, warm_up},
-    memory::resident_bytes,
+    memory::{available_bytes, resident_bytes},
     settings::{Settings, Source},
     subprocess::limit_itself,
 };
@@ -87,26 +91,32 @@ fn carry_out(order: &Order) -> Result<TrialResult, String> {
     let measured = measure(session.as_mut(), &settings.warmup, &settings.batching).unwrap_or_default();
     let after = resident_bytes();
     let taken = before.zip(after).map(|(before, after)| after.saturating_sub(before));
-    Ok(TrialResult { measured, memory_bytes: taken.unwrap_or_default() })
+    Ok(TrialResult { measured, memory_bytes: taken.unwrap_or_default(), threads: None })
 }
 
-/// Loads a language model, which reads a token then. One text is enough to see: the memory that all of them may come to
+/// Loads a language model, which reads a token then, and chooses its threads. One text is enough to see: the memory that all of them may come to
 /// take is reserved at once, and would count as taken.
 fn try_text(folder: &Path, order: &Order, settings: &Settings) -> Result<TrialResult, String> {
     let before = resident_bytes();
-    let config = generate::config(&order.library, settings, None);
+    let begun = Instant::now();
+    let config =
+        generate::config(&order.library, settings, Threading::unmeasured(&settings.generate, cores()), None);
     let config = GeneratorConfig { rows: NonZeroUsize::MIN, context_max: Some(TRIAL_TOKENS), ..config };
     let generator = Generator::open(folder, &config).map_err(|error| error.to_string())?;
     let taken = before.zip(resident_bytes()).map(|(before, after)| after.saturating_sub(before));
+    let load = Resources { time: begun.elapsed(), memory_bytes: taken.unwrap_or_default() };
     drop(generator);
-    Ok(TrialResult { memory_bytes: taken.unwrap_or_default(), ..TrialResult::default() })
+    // Comparing must not be why a trial fails, or why the system ends something else.
+    let memory_bytes = order.memory_max.min(available_bytes().unwrap_or(u64::MAX));
+    let allowed = Resources { time: order.time_max / 4, memory_bytes };
+    let threads = Some(choose_threads(folder, &order.library, settings, load, allowed));
+    Ok(TrialResult { memory_bytes: load.memory_bytes, threads, ..TrialResult::default() })
 }
 
 fn limit(order: &Order, settings: &Settings) -> io::Result<()> {
     let is_own_memory = settings.execution.providers.iter().all(|provider| provider == CPU);
     // The parent's clock decides; this ends a process whose parent cannot.
-    let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    limit_itself(order.time_max, cores, is_own_memory.then_some(order.memory_max))?;
+    limit_itself(order.time_max, cores().get(), is_own_memory.then_some(order.memory_max))?;
     // Less would do no harm.
     let _ = nice(NICENESS);
     Ok(())

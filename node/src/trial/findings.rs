@@ -27,7 +27,8 @@ const FINDINGS_MAX: usize = 256;
 pub(super) fn place(cache: &Path, subject: &Subject<'_>, settings: &Settings) -> Option<PathBuf> {
     let sha256 = &subject.scanned.sha256;
     // Another version of Lineside may measure otherwise.
-    let about = [subject.library_name, env!("CARGO_PKG_VERSION"), &decisive(settings)].join("\n");
+    let about = [subject.library_name, env!("CARGO_PKG_VERSION"), &decisive(&subject.files.model, settings)]
+        .join("\n");
     let about = Sha256::of(about.as_bytes());
     is_hash(sha256).then(|| cache.join(DIRECTORY).join(format!("{sha256}-{about}.json")))
 }

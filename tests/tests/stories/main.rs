@@ -33,6 +33,7 @@ mod sharing;
 mod signatures;
 mod starting;
 mod strangers;
+mod text_memory;
 mod texts;
 mod trust;
 mod upgrading;

@@ -2,18 +2,16 @@
 
 use std::{fs, time::Duration};
 
-use lineside_client::{CallError, Client};
+use futures_util::future::join_all;
+use lineside_client::CallError;
 use lineside_tests::{Floor, PATIENCE, Plan, eventually};
-use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
-use tokio::{
-    io::AsyncWriteExt as _,
-    net::TcpStream,
-    task::JoinSet,
-    time::{Instant, timeout},
-};
+use tokio::{io::AsyncWriteExt as _, net::TcpStream, time::timeout};
 
 const ALPHABET: &str = "abcdefghijklmnopqrstuvwxyz";
+
+/// Tokens that the model has room for, and its prompts have a byte for each.
+const CONTEXT: usize = 4096;
 
 async fn line() -> Floor {
     let mut floor = Floor::empty(&["talk"]).await;
@@ -298,71 +296,26 @@ async fn what_makes_no_sense_is_refused_and_the_texts_of_others_go_on() {
     assert_eq!(timeout(PATIENCE, rest).await.expect("the text goes on"), 2000);
 }
 
-/// Tokens that the model has room for, and its prompts have a byte for each.
-const CONTEXT: usize = 4096;
-
-/// A text like that of somebody on the floor: after a short or a long question, read to its end or left in the middle.
-async fn any_text(client: &Client, random: &mut StdRng) {
-    let longest = 1_usize << random.random_range(1..=13);
-    let length = random.random_range(1..=longest);
-    // Behind the last letter the model never ends by itself.
-    let prompt = "a".repeat(length - 1) + if random.random_bool(0.5) { "~" } else { "k" };
-    let asked = client.generate("talk").prompt(&prompt).patience(PATIENCE);
-    let begun = asked.max_tokens(random.random_range(1..=60)).stream().await;
-    if length + 60 > CONTEXT && begun.is_err() {
-        return;
-    }
-    let mut text = begun.unwrap_or_else(|error| panic!("{length} tokens: {error}"));
-    for _ in 0..random.random_range(0..=80) {
-        if text.next().await.unwrap().is_none() {
-            return;
-        }
-    }
-}
-
-/// Callers with many texts each, side by side.
-async fn any_texts(client: &Client, texts: usize, seed: u64) {
-    const CALLERS: u64 = 16;
-    let mut callers = JoinSet::new();
-    for caller in 0..CALLERS {
-        let client = client.clone();
-        let mut random = StdRng::seed_from_u64(seed * CALLERS + caller);
-        callers.spawn(async move {
-            for _ in 0..texts {
-                any_text(&client, &mut random).await;
-            }
-        });
-    }
-    callers.join_all().await;
-}
-
-/// As many minutes as `just long` says, or a few rounds.
 #[tokio::test]
-async fn texts_of_all_lengths_and_callers_that_leave_take_no_more_memory_with_time() {
-    const TEXTS: usize = 20;
-    let minutes = std::env::var("LINESIDE_LONG_MINUTES").map_or(0, |minutes| minutes.parse().unwrap());
-    let until = Instant::now() + Duration::from_secs(60 * minutes);
+async fn a_text_may_have_the_whole_cache_and_short_ones_share_it() {
     let mut floor = Floor::empty(&["talk"]).await;
+    // Room for 8,192 tokens: eight texts of a quarter of the context, or two of all of it.
+    let settings = "[generate]\ncache_bytes_max = 1048576\nthreads = 2\nspinning = false\n";
+    fs::write(floor.models().join("talk/model.toml"), settings).unwrap();
     floor.start(Plan::up("press")).await;
     floor.formed().await;
+    let listed = floor.lineside("press", &["models", "talk"]).await.stdout;
+    for words in
+        ["of at most 4096 tokens", "holds 8 texts of 1024 tokens", "2 threads that do not spin: its settings"]
+    {
+        assert!(listed.contains(words), "{words}: {listed}");
+    }
+
     let client = floor.client(&["press"]).await;
-    // As much as it ever needs: all rows are long.
-    let long = "a".repeat(CONTEXT - 100) + "~";
-    let mut rows = Vec::new();
-    for _ in 0..8 {
-        let text = client.generate("talk").prompt(&long).max_tokens(90).patience(PATIENCE).stream();
-        rows.push(text.await.unwrap());
-    }
-    for row in &mut rows {
-        while row.next().await.unwrap().is_some() {}
-    }
-    any_texts(&client, TEXTS, 0).await;
-    let first = floor.member("press").resident_bytes();
-    let mut round = 0;
-    while round < 4 || Instant::now() < until {
-        round += 1;
-        any_texts(&client, TEXTS, round).await;
-        let now = floor.member("press").resident_bytes();
-        assert!(now < first + first / 5, "{first} bytes at first, {now} after {round} rounds");
-    }
+    let ask = async |prompt: usize| {
+        let prompt = "~".repeat(prompt);
+        client.generate("talk").prompt(&prompt).patience(PATIENCE).send().await.unwrap().end.completion_tokens
+    };
+    let written = join_all([24, 3000, 124, 4000, 224].map(ask)).await;
+    assert_eq!(written, [1000, 512, 900, 96, 800], "without max_tokens, nobody takes all");
 }

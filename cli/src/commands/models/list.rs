@@ -229,6 +229,9 @@ fn engine(text: &mut String, engine: &EngineInfo, slots: u32) {
 
 /// How requests are joined, in words.
 pub(super) fn joined(engine: &EngineInfo) -> String {
+    if let Some(text) = &engine.text {
+        return format!("up to {} texts at once", text.rows);
+    }
     let Some(batching) = &engine.batching else { return "each request runs alone".to_owned() };
     let mut text = format!("up to {} rows", batching.max_size);
     if batching.max_delay_us > 0 {

@@ -120,14 +120,14 @@ struct LikelyToken<'a> {
     token: &'a str,
     /// Natural logarithm of its probability.
     logprob: f32,
-    /// The text in UTF-8; `null` for a part of a letter.
+    /// In UTF-8, also those of a part of a letter; `null` where the node does not tell those.
     bytes: Option<&'a [u8]>,
 }
 
 impl<'a> From<&'a TokenLogprob> for LikelyToken<'a> {
-    fn from(TokenLogprob { text, logprob, .. }: &'a TokenLogprob) -> Self {
-        let is_whole = !text.contains('\u{fffd}');
-        Self { token: text, logprob: *logprob, bytes: is_whole.then_some(text.as_bytes()) }
+    fn from(TokenLogprob { text, bytes, logprob, .. }: &'a TokenLogprob) -> Self {
+        let whole = (!text.contains('\u{fffd}')).then_some(text.as_bytes());
+        Self { token: text, logprob: *logprob, bytes: if bytes.is_empty() { whole } else { Some(bytes) } }
     }
 }
 
@@ -350,7 +350,7 @@ mod tests {
     use super::*;
 
     fn token(text: &str) -> GeneratedItem {
-        let told = TokenLogprob { token: 1, text: text.to_owned(), logprob: -0.5 };
+        let told = TokenLogprob { token: 1, text: text.to_owned(), bytes: Vec::new(), logprob: -0.5 };
         GeneratedItem {
             text: text.to_owned(),
             token: Some(1),
@@ -391,6 +391,18 @@ mod tests {
         assert_eq!(choice["logprobs"]["content"][0]["top_logprobs"][0]["token"], "a");
         assert_eq!(chat["usage"]["total_tokens"], 7);
         assert_eq!(chat["usage"]["prompt_tokens_details"]["cached_tokens"], 2);
+    }
+
+    #[test]
+    fn a_part_of_a_letter_has_its_bytes() {
+        let half = |bytes: &[u8]| TokenLogprob {
+            token: 1,
+            text: "\u{fffd}".to_owned(),
+            bytes: bytes.to_vec(),
+            logprob: -0.5,
+        };
+        assert_eq!(LikelyToken::from(&half(&[0xe6, 0x9c])).bytes, Some(&[0xe6, 0x9c][..]));
+        assert_eq!(LikelyToken::from(&half(&[])).bytes, None);
     }
 
     fn call(name: &str) -> ToolCall {

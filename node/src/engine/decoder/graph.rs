@@ -53,19 +53,19 @@ pub(super) struct Graph {
     pub(super) mixes_rows: bool,
     /// It multiplies 8-bit numbers with signed weights, perhaps.
     pub(super) has_signed_products: bool,
-    /// The whole model with its remedies, where it needs any.
-    pub(super) rewritten: Option<Rewritten>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Rewritten {
-    pub(super) bytes: Vec<u8>,
+/// The whole model with its remedies.
+#[derive(Debug)]
+pub(super) struct Rewritten<'a> {
+    /// Its bytes. Nearly all are those of the file.
+    pub(super) pieces: Vec<Cow<'a, [u8]>>,
     /// Products that had no accuracy level.
     pub(super) slow_products: usize,
 }
 
-/// Looks at a model's bytes, whose scores are called `logits`; `None` if they are no model.
-pub(super) fn look(model: &[u8], logits: &str) -> Option<Graph> {
+/// Looks at a model's bytes, whose scores are called `logits`, and rewrites it where it needs that. `None` if they are no model.
+pub(super) fn look<'a>(model: &'a [u8], logits: &str) -> Option<(Graph, Option<Rewritten<'a>>)> {
     let outer = fields(model)?;
     let at = outer.iter().find(|field| field.number == MODEL_GRAPH)?.body.clone()?;
     let graph = &model[at];
@@ -89,8 +89,7 @@ pub(super) fn look(model: &[u8], logits: &str) -> Option<Graph> {
         }
     }
     let head = if model.len() <= REWRITTEN_BYTES_MAX { head_of(graph, &parts, logits) } else { None };
-    found.rewritten = rewrite(model, &outer, graph, &parts, &slow, head);
-    Some(found)
+    Some((found, rewrite(model, &outer, graph, &parts, &slow, head)))
 }
 
 /// The product that gives the scores, by its place among the parts.
@@ -113,26 +112,26 @@ fn head_of(graph: &[u8], parts: &[Field], logits: &str) -> Option<usize> {
 }
 
 /// The model with both remedies; products with zero points in floating point get no accuracy level, which would break them.
-fn rewrite(
-    model: &[u8],
+fn rewrite<'a>(
+    model: &'a [u8],
     outer: &[Field],
-    graph: &[u8],
+    graph: &'a [u8],
     parts: &[Field],
     slow: &[usize],
     head: Option<usize>,
-) -> Option<Rewritten> {
+) -> Option<Rewritten<'a>> {
     if slow.is_empty() && head.is_none() {
         return None;
     }
     let floats = floating_point(graph, parts)?;
     let mut slow_products = 0;
     let mut slow = slow.iter().copied().peekable();
-    let mut inside = Vec::with_capacity(graph.len() + 4096);
+    let mut inside: Vec<Cow<'a, [u8]>> = Vec::with_capacity(parts.len() + 2);
     for (index, part) in parts.iter().enumerate() {
         let is_slow = slow.next_if_eq(&index).is_some();
         let body = part.body.clone().filter(|_| is_slow || head == Some(index));
         let Some(mut node) = body.map(|body| Cow::Borrowed(&graph[body])) else {
-            inside.extend(&graph[part.whole.clone()]);
+            inside.push(graph[part.whole.clone()].into());
             continue;
         };
         if is_slow && !has_zero_points_in(&node, &floats)? {
@@ -141,27 +140,27 @@ fn rewrite(
         }
         if head == Some(index) {
             let (last, behind) = of_last_position(&node)?;
-            inside.extend(message(GRAPH_NODE, &last));
+            inside.push(message(GRAPH_NODE, &last).into());
             node = behind.into();
         }
-        inside.extend(message(GRAPH_NODE, &node));
+        inside.push(message(GRAPH_NODE, &node).into());
     }
     match head {
-        Some(_) => inside.extend(message(GRAPH_INITIALIZER, &minus_one())),
+        Some(_) => inside.push(message(GRAPH_INITIALIZER, &minus_one()).into()),
         None if slow_products == 0 => return None,
         None => {}
     }
-    let mut bytes = Vec::with_capacity(inside.len() + model.len() - graph.len() + 16);
+    let mut pieces = Vec::with_capacity(inside.len() + outer.len());
     for field in outer {
         match field.number {
             MODEL_GRAPH => {
-                bytes.extend(head_of_field(MODEL_GRAPH, inside.len()));
-                bytes.append(&mut inside);
+                pieces.push(head_of_field(MODEL_GRAPH, inside.iter().map(|piece| piece.len()).sum()).into());
+                pieces.append(&mut inside);
             }
-            _ => bytes.extend(&model[field.whole.clone()]),
+            _ => pieces.push(model[field.whole.clone()].into()),
         }
     }
-    Some(Rewritten { bytes, slow_products })
+    Some(Rewritten { pieces, slow_products })
 }
 
 /// A node that takes the last position out of a product's first input `[rows, positions, size]`, and the product of that.
@@ -296,26 +295,31 @@ mod tests {
         message(GRAPH_INITIALIZER, &[vec![0x10, element], message(TENSOR_NAME, name.as_bytes())].concat())
     }
 
+    /// The bytes with their remedies, and how many products were slow.
+    fn rewritten(model: &[u8], logits: &str) -> Option<(Vec<u8>, usize)> {
+        let Rewritten { pieces, slow_products } = look(model, logits).unwrap().1?;
+        Some((pieces.concat(), slow_products))
+    }
+
     #[test]
     fn slow_products_get_their_accuracy_level_and_all_else_stays() {
         let product = |level| node("MatMulNBits", &["x", "w", "s", "z"], level);
         let attention = node("GroupQueryAttention", &["q"], None);
         let of = |level| model(&[constant("z", 2), product(level), attention.clone()]);
-        let expected = Rewritten { bytes: of(Some(4)), slow_products: 1 };
         for level in [None, Some(0), Some(1)] {
-            let found = look(&of(level), "logits").unwrap();
-            assert_eq!((found.rewritten.as_ref(), found.has_group_query), (Some(&expected), true));
+            assert!(look(&of(level), "logits").unwrap().0.has_group_query);
+            assert_eq!(rewritten(&of(level), "logits"), Some((of(Some(4)), 1)));
         }
-        assert_eq!(look(&of(Some(4)), "logits").unwrap().rewritten, None);
+        assert_eq!(rewritten(&of(Some(4)), "logits"), None);
     }
 
     #[test]
     fn zero_points_in_floating_point_keep_their_product_as_it_is() {
-        let rewritten = |model: &[u8]| look(model, "logits").unwrap().rewritten;
+        let rewritten = |model: &[u8]| rewritten(model, "logits");
         let product = node("MatMulNBits", &["x", "w", "s", "z"], None);
         assert_eq!(rewritten(&model(&[product.clone(), constant("z", 10)])), None);
         let other = node("MatMulNBits", &["x", "w", "s"], None);
-        assert_eq!(rewritten(&model(&[product, other, constant("z", 10)])).unwrap().slow_products, 1);
+        assert_eq!(rewritten(&model(&[product, other, constant("z", 10)])).unwrap().1, 1);
     }
 
     #[test]
@@ -347,9 +351,8 @@ mod tests {
             cast,
             message(GRAPH_INITIALIZER, &minus_one()),
         ];
-        let rewritten = look(&whole, "logits").unwrap().rewritten;
-        assert_eq!(rewritten, Some(Rewritten { bytes: model(&expected), slow_products: 0 }));
-        assert_eq!(look(&whole, "others").unwrap().rewritten, None);
+        assert_eq!(rewritten(&whole, "logits"), Some((model(&expected), 0)));
+        assert_eq!(rewritten(&whole, "others"), None);
     }
 
     #[test]
@@ -358,6 +361,6 @@ mod tests {
         for cut in 0..whole.len() {
             let _ = look(&whole[..cut], "logits"); // No panic.
         }
-        assert_eq!(look(&[0xff; 12], "logits"), None);
+        assert!(look(&[0xff; 12], "logits").is_none());
     }
 }

@@ -1,6 +1,6 @@
 //! One buffer for the keys and values of all rows, and views of it for each run.
 //!
-//! Each layer has a buffer `[rows, heads, context, head size]`. Row `r` alone and rows `0..n` are contiguous in it, so a run
+//! Each layer has a buffer `[rows, heads, tokens, head size]`. Row `r` alone and rows `0..n` are contiguous in it, so a run
 //! for either gets a view, bound as what the model takes *and* as what it gives: the attention then appends in place. Memory
 //! that no token has reached is reserved and takes no room.
 //!
@@ -12,9 +12,10 @@
     reason = "`ort` has no safe way to bind one piece of memory as an input and as an output"
 )]
 
-use std::{ffi::CString, ptr};
+use std::{ffi::CString, io, slice};
 
 use half::f16;
+use memmap2::{MmapMut, MmapRaw};
 use ort::{
     AsPointer, Error,
     memory::MemoryInfo,
@@ -22,13 +23,14 @@ use ort::{
     value::{DynValueRefMut, PrimitiveTensorElementType, Shape, TensorElementType, TensorRefMut},
 };
 
-use super::CacheTensor;
+use super::{CacheTensor, Layout, Resize};
 
 /// Keys and values of all layers.
 pub(super) struct KvCache {
     buffers: Vec<Buffer>,
-    rows: usize,
-    context: usize,
+    /// What all rows together may have.
+    tokens: usize,
+    layout: Layout,
 }
 
 /// Keys or values of one layer.
@@ -36,18 +38,40 @@ struct Buffer {
     tensor: CacheTensor,
     past: CString,
     present: CString,
-    /// Made by `Box::into_raw`.
-    memory: *mut [u64],
+    /// Pages of the system, which go back to it at once; the allocator would keep them.
+    memory: MmapRaw,
 }
 
-// SAFETY: the pointer is the only one to its memory, but for the views of bindings, which are used through `&mut` of the
-// decoder that owns both.
-unsafe impl Send for Buffer {}
+impl Buffer {
+    fn new(tensor: &CacheTensor, tokens: usize) -> io::Result<Self> {
+        let memory = MmapMut::map_anon(tokens * tensor.token_bytes())?;
+        // A huge page for the first token of each head would have a few short texts take the memory of all. A system that
+        // refuses has none.
+        #[cfg(target_os = "linux")]
+        let _ = memory.advise(memmap2::Advice::NoHugePage);
+        let name = |name: &str| CString::new(name).expect("ONNX Runtime gave the name as a C string");
+        Ok(Self {
+            past: name(&tensor.past),
+            present: name(&tensor.present),
+            tensor: tensor.clone(),
+            memory: memory.into(),
+        })
+    }
 
-impl Drop for Buffer {
-    fn drop(&mut self) {
-        // SAFETY: it was made by `Box::into_raw`, and bindings end before the cache: `Binding` says so.
-        drop(unsafe { Box::from_raw(self.memory) });
+    fn bytes_mut(&mut self) -> &mut [u8] {
+        // SAFETY: the pages are this process's alone and live as long as `self`. `&mut self` keeps runs away, which alone use
+        // the views.
+        unsafe { slice::from_raw_parts_mut(self.memory.as_mut_ptr(), self.memory.len()) }
+    }
+
+    /// Bytes of one token in one head.
+    fn head_token_bytes(&self) -> usize {
+        self.tensor.token_bytes() / self.tensor.heads
+    }
+
+    /// Where a head of a row begins, in bytes.
+    fn offset(&self, layout: Layout, row: usize, head: usize) -> usize {
+        (row * self.tensor.heads + head) * layout.row_tokens * self.head_token_bytes()
     }
 }
 
@@ -58,20 +82,15 @@ pub(super) struct Binding {
 }
 
 impl KvCache {
-    /// Reserves the memory.
-    pub(super) fn new(tensors: &[CacheTensor], rows: usize, context: usize) -> Self {
-        let buffer = |tensor: &CacheTensor| {
-            let bytes = rows * context * tensor.token_bytes();
-            let memory = vec![0_u64; bytes.div_ceil(size_of::<u64>())].into_boxed_slice();
-            let name = |name: &str| CString::new(name).expect("ONNX Runtime gave the name as a C string");
-            Buffer {
-                past: name(&tensor.past),
-                present: name(&tensor.present),
-                tensor: tensor.clone(),
-                memory: Box::into_raw(memory),
-            }
-        };
-        Self { buffers: tensors.iter().map(buffer).collect(), rows, context }
+    /// Reserves the memory of so many tokens.
+    pub(super) fn new(tensors: &[CacheTensor], tokens: usize, layout: Layout) -> io::Result<Self> {
+        assert!(layout.rows * layout.row_tokens <= tokens, "{layout:?} in {tokens} tokens");
+        let buffers = tensors.iter().map(|tensor| Buffer::new(tensor, tokens)).collect::<io::Result<_>>()?;
+        Ok(Self { buffers, tokens, layout })
+    }
+
+    pub(super) fn layout(&self) -> Layout {
+        self.layout
     }
 
     /// Binds the cache of `count` rows from `first` on. The logits are made anew by each run.
@@ -82,7 +101,7 @@ impl KvCache {
         first: usize,
         count: usize,
     ) -> ort::Result<Binding> {
-        assert!(first + count <= self.rows, "rows {first} and {count} more, of {}", self.rows);
+        assert!(first + count <= self.layout.rows, "rows {first} and {count} more, of {:?}", self.layout);
         let mut io = session.create_binding()?;
         // `ort` gives the outputs the names that it knows, in their order: its own must come first.
         io.bind_output_to_device(logits, &MemoryInfo::default())?;
@@ -113,11 +132,12 @@ impl KvCache {
         count: usize,
     ) -> ort::Result<DynValueRefMut<'static>> {
         let CacheTensor { heads, head_size, .. } = buffer.tensor;
-        let shape = [count, heads, self.context, head_size].map(|dim| i64::try_from(dim).unwrap_or(i64::MAX));
-        let offset = first * self.context * buffer.tensor.token_bytes();
+        let shape = [count, heads, self.layout.row_tokens, head_size]
+            .map(|dim| i64::try_from(dim).unwrap_or(i64::MAX));
+        let offset = buffer.offset(self.layout, first, 0);
         // SAFETY: `bind` has checked that the rows lie in the buffer, which outlives every binding.
         let view = unsafe {
-            let start = buffer.memory.cast::<u8>().add(offset);
+            let start = buffer.memory.as_mut_ptr().add(offset);
             TensorRefMut::<T>::from_raw(MemoryInfo::default(), start.cast(), Shape::new(shape))?
         };
         Ok(view.into_dyn())
@@ -125,19 +145,91 @@ impl KvCache {
 
     /// Lets the first `tokens` tokens of two rows change places.
     pub(super) fn swap(&mut self, one: usize, other: usize, tokens: usize) {
-        assert!(one.max(other) < self.rows && tokens <= self.context, "{one} and {other}, {tokens} tokens");
+        let layout = self.layout;
+        assert!(
+            one.max(other) < layout.rows && tokens <= layout.row_tokens,
+            "{one} and {other}, {tokens} tokens"
+        );
         if one == other {
             return;
         }
-        for buffer in &self.buffers {
-            let row = self.context * buffer.tensor.token_bytes();
-            let head = row / buffer.tensor.heads;
-            let used = head / self.context * tokens;
-            for at in (0..buffer.tensor.heads).map(|number| number * head) {
-                // SAFETY: both pieces lie in the buffer, in rows that differ; `&mut self` keeps runs away.
-                unsafe {
-                    let start = buffer.memory.cast::<u8>();
-                    ptr::swap_nonoverlapping(start.add(one * row + at), start.add(other * row + at), used);
+        for buffer in &mut self.buffers {
+            let used = tokens * buffer.head_token_bytes();
+            for head in 0..buffer.tensor.heads {
+                let [first, second] =
+                    [one.min(other), one.max(other)].map(|row| buffer.offset(layout, row, head));
+                let (before, behind) = buffer.bytes_mut().split_at_mut(second);
+                before[first..first + used].swap_with_slice(&mut behind[..used]);
+            }
+        }
+    }
+
+    /// Moves what is kept to its place in another layout, within the same memory. Earlier bindings are of the wrong shape.
+    pub(super) fn resize(&mut self, Resize { layout, kept }: &Resize) {
+        assert!(layout.rows * layout.row_tokens <= self.tokens, "{layout:?} in {} tokens", self.tokens);
+        for buffer in &mut self.buffers {
+            let mut moves = Vec::with_capacity(kept.len() * buffer.tensor.heads);
+            for (row, kept) in kept.iter().enumerate() {
+                for head in 0..buffer.tensor.heads {
+                    let from = buffer.offset(self.layout, kept.row, head);
+                    let used = kept.tokens * buffer.head_token_bytes();
+                    moves.push((from..from + used, buffer.offset(*layout, row, head)));
+                }
+            }
+            // The heads keep their order, so in this one none is overwritten before it has moved.
+            let down = moves.iter().filter(|(from, to)| *to < from.start);
+            let up = moves.iter().rev().filter(|(from, to)| from.start < *to);
+            for (from, to) in down.chain(up) {
+                buffer.bytes_mut().copy_within(from.clone(), *to);
+            }
+        }
+        self.layout = *layout;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::{
+        super::{Capacity, KeptRow},
+        *,
+    };
+
+    const HEADS: usize = 3;
+    const CAPACITY: Capacity = Capacity { rows: 6, context: 60, tokens: 60 };
+
+    /// The first tokens of a head, of four bytes each.
+    fn head(cache: &mut KvCache, row: usize, head: usize, tokens: usize) -> &mut [u32] {
+        let at = cache.buffers[0].offset(cache.layout, row, head);
+        bytemuck::cast_slice_mut(&mut cache.buffers[0].bytes_mut()[at..at + 4 * tokens])
+    }
+
+    fn marks(row: usize, head: usize, tokens: usize) -> Vec<u32> {
+        (0..tokens).map(|token| u32::try_from(row * 10_000 + head * 100 + token).unwrap()).collect()
+    }
+
+    proptest! {
+        #[test]
+        fn what_is_kept_is_the_same_in_every_other_layout(
+            longest in [1..=60_usize, 1..=60],
+            lengths in proptest::collection::vec(proptest::option::of(0..=60_usize), 6),
+        ) {
+            let [before, layout] = longest.map(|longest| CAPACITY.layout(longest));
+            let (past, present) = ("past".to_owned(), "present".to_owned());
+            let tensor = CacheTensor { past, present, heads: HEADS, head_size: 1, element: TensorElementType::Float32 };
+            let mut cache = KvCache::new(&[tensor], CAPACITY.tokens, before).unwrap();
+            for (row, at) in (0..before.rows).flat_map(|row| (0..HEADS).map(move |at| (row, at))) {
+                head(&mut cache, row, at, before.row_tokens).copy_from_slice(&marks(row, at, before.row_tokens));
+            }
+            let longest = before.row_tokens.min(layout.row_tokens);
+            let kept = (0..before.rows).filter_map(|row| Some(KeptRow { row, tokens: lengths[row]?.min(longest) }));
+            let kept: Vec<_> = kept.take(layout.rows).collect();
+
+            cache.resize(&Resize { layout, kept: kept.clone() });
+            for (now, KeptRow { row, tokens }) in kept.into_iter().enumerate() {
+                for at in 0..HEADS {
+                    prop_assert_eq!(head(&mut cache, now, at, tokens).to_vec(), marks(row, at, tokens));
                 }
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! Rows run one after the other. In one run they would need caches of one length, and be faster only while those are short.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use half::f16;
 use ort::{
@@ -11,7 +11,7 @@ use ort::{
     value::{DynTensor, DynValue, Shape, Tensor, TensorElementType},
 };
 
-use super::{CacheTensor, Decoder, DecoderInfo, Halt, Logits, Next, Tensors, USE_CACHE, logits};
+use super::{CacheTensor, Decoder, DecoderInfo, Halt, Logits, Next, Resize, Tensors, USE_CACHE, logits};
 use crate::engine::{RunError, Stopper};
 
 pub(super) struct PlainDecoder {
@@ -32,7 +32,7 @@ struct Row {
 
 impl PlainDecoder {
     pub(super) fn new(session: Session, tensors: Tensors, info: DecoderInfo, halt: Arc<Halt>) -> Self {
-        let rows = (0..info.rows).map(|_| Row::default()).collect();
+        let rows = (0..info.capacity.usual().rows).map(|_| Row::default()).collect();
         Self { session, tensors, info, halt, rows }
     }
 }
@@ -93,6 +93,16 @@ impl Decoder for PlainDecoder {
 
     fn swap(&mut self, one: usize, other: usize, _tokens: usize) {
         self.rows.swap(one, other);
+    }
+
+    fn resize(&mut self, Resize { layout, kept }: &Resize) {
+        let mut rows: Vec<Row> = kept.iter().map(|kept| mem::take(&mut self.rows[kept.row])).collect();
+        for (row, kept) in rows.iter_mut().zip(kept) {
+            // Where that fails, it is tried again before the row's next run, which then has somebody to tell.
+            let _ = row.shorten(kept.tokens, &self.tensors.caches);
+        }
+        rows.resize_with(layout.rows, Row::default);
+        self.rows = rows;
     }
 
     fn release(&mut self) {

@@ -2,13 +2,14 @@
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
+    io,
     sync::Arc,
 };
 
 use ort::{memory::MemoryInfo, session::Session, value::Tensor};
 
 use super::{
-    Decoder, DecoderInfo, Halt, Logits, Next, Tensors,
+    Decoder, DecoderInfo, Halt, Logits, Next, Resize, Tensors,
     kv_cache::{Binding, KvCache},
     logits,
 };
@@ -33,9 +34,9 @@ impl SharedDecoder {
         info: DecoderInfo,
         halt: Arc<Halt>,
         mixes_rows: bool,
-    ) -> Self {
-        let cache = KvCache::new(&tensors.caches, info.rows, info.context);
-        Self { bindings: BTreeMap::new(), cache, session, tensors, info, halt, mixes_rows }
+    ) -> io::Result<Self> {
+        let cache = KvCache::new(&tensors.caches, info.capacity.tokens, info.capacity.usual())?;
+        Ok(Self { bindings: BTreeMap::new(), cache, session, tensors, info, halt, mixes_rows })
     }
 
     /// Runs rows from `first` on, each with its new tokens and how many it holds: all have as many new ones.
@@ -101,8 +102,17 @@ impl Decoder for SharedDecoder {
         self.cache.swap(one, other, tokens);
     }
 
+    fn resize(&mut self, resize: &Resize) {
+        self.bindings.clear();
+        self.cache.resize(resize);
+    }
+
     fn release(&mut self) {
         self.bindings.clear();
-        self.cache = KvCache::new(&self.tensors.caches, self.info.rows, self.info.context);
+        // Where the system reserves no second one for a moment, the first does as well.
+        if let Ok(cache) = KvCache::new(&self.tensors.caches, self.info.capacity.tokens, self.cache.layout())
+        {
+            self.cache = cache;
+        }
     }
 }

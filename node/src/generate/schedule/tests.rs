@@ -1,6 +1,13 @@
 use super::*;
 
-const LIMITS: Limits = Limits { rows: 3, tokens: 10_000, waiting: 8 };
+const LIMITS: Limits = with_rows(3);
+
+const fn with_rows(rows: usize) -> Limits {
+    Limits { cache: Capacity { rows, context: 2000, tokens: rows * 2000 }, waiting: 8 }
+}
+
+/// Four texts of 25 tokens, or one of 100.
+const SMALL: Limits = Limits { cache: Capacity { rows: 4, context: 100, tokens: 100 }, waiting: 3 };
 
 fn wish(id: u64, prompt: &[u32], answer_max: usize) -> Wish {
     Wish { id, prompt: prompt.to_vec(), answer_max, caller: id, priority: 0 }
@@ -8,6 +15,7 @@ fn wish(id: u64, prompt: &[u32], answer_max: usize) -> Wish {
 
 /// Reads the next chunk, and answers with the token 900 where it is the last.
 fn read(schedule: &mut Schedule) -> Option<(u64, usize, usize)> {
+    let _ = schedule.make_room();
     let chunk = schedule.next_chunk()?;
     schedule.was_read(&chunk, Duration::from_millis(5 * chunk.tokens.len() as u64));
     if chunk.is_last {
@@ -30,6 +38,13 @@ fn a_prompt_is_read_in_large_chunks_alone_and_in_small_ones_beside_answers() {
     let chunks: Vec<_> = std::iter::from_fn(|| read(&mut schedule)).map(|(_, _, count)| count).collect();
     assert!(chunks.len() > 2 && chunks.iter().all(|count| *count <= 32), "{chunks:?}");
     assert_eq!((chunks.iter().sum::<usize>(), answering(&schedule)), (100, vec![1, 2]));
+}
+
+#[test]
+fn no_token_of_a_prompt_is_read_alone() {
+    let mut schedule = Schedule::new(LIMITS);
+    schedule.offer(wish(1, &[7; 129], 10)).unwrap();
+    assert_eq!([read(&mut schedule), read(&mut schedule)], [Some((1, 0, 127)), Some((1, 127, 2))]);
 }
 
 #[test]
@@ -102,9 +117,9 @@ fn the_next_turn_of_a_conversation_reads_only_what_is_new() {
     assert_eq!(read(&mut schedule), Some((2, 5, 3)));
     assert_eq!(schedule.known(2), 5);
     let _ = schedule.end(2);
-    // The same once more: its last token is read again.
+    // The same once more: its last tokens are read again.
     schedule.offer(wish(3, &[1, 2, 3, 4, 900, 901, 5, 6], 10)).unwrap();
-    assert_eq!(read(&mut schedule), Some((3, 7, 1)));
+    assert_eq!(read(&mut schedule), Some((3, 6, 2)));
 }
 
 #[test]
@@ -124,21 +139,61 @@ fn a_conversation_is_not_given_up_for_a_common_greeting() {
 
 #[test]
 fn a_request_waits_for_a_row_and_for_tokens() {
-    let mut schedule = Schedule::new(Limits { rows: 2, tokens: 100, waiting: 3 });
+    let mut schedule = Schedule::new(SMALL);
     schedule.offer(wish(1, &[1; 10], 50)).unwrap();
     schedule.offer(wish(2, &[2; 10], 50)).unwrap();
     schedule.offer(wish(3, &[3; 10], 10)).unwrap();
     assert_eq!(schedule.offer(wish(4, &[4; 10], 10)).unwrap_err().id, 4);
     assert_eq!((read(&mut schedule), read(&mut schedule)), (Some((1, 0, 10)), None));
     let _ = schedule.end(1);
-    assert_eq!((read(&mut schedule), read(&mut schedule)), (Some((2, 0, 10)), Some((3, 0, 10))));
-    assert_eq!([schedule.end(2).is_some(), schedule.end(3).is_some()], [true, false]);
+    assert_eq!((read(&mut schedule), read(&mut schedule)), (Some((2, 0, 10)), None));
+    let _ = schedule.end(2);
+    assert_eq!(read(&mut schedule), Some((3, 0, 10)));
+    let _ = schedule.end(3);
     assert!(schedule.is_idle());
 }
 
 #[test]
+fn a_long_text_waits_until_few_enough_run_and_nobody_passes_it() {
+    let mut schedule = Schedule::new(SMALL);
+    for id in 1..=3 {
+        schedule.offer(wish(id, &[id as u32; 5], 20)).unwrap();
+        read(&mut schedule);
+    }
+    schedule.offer(wish(4, &[4; 30], 20)).unwrap();
+    schedule.offer(wish(5, &[5; 5], 5)).unwrap();
+    let _ = schedule.end(1);
+    assert_eq!(read(&mut schedule), None, "beside 50 tokens there is room for one more text");
+    let _ = schedule.end(3);
+    let kept = vec![KeptRow { row: 0, tokens: 5 }, KeptRow { row: 1, tokens: 5 }];
+    assert_eq!(schedule.make_room(), Some(Resize { layout: Layout { rows: 2, row_tokens: 50 }, kept }));
+    assert_eq!((read(&mut schedule), read(&mut schedule)), (Some((4, 0, 30)), None));
+    assert_eq!(answering(&schedule), [2, 4]);
+
+    let _ = schedule.end(4);
+    for id in [6, 7] {
+        schedule.offer(wish(id, &[id as u32; 5], 5)).unwrap();
+    }
+    while read(&mut schedule).is_some() {}
+    assert_eq!(answering(&schedule), [2, 5, 6, 7], "all rows are there again");
+}
+
+#[test]
+fn a_long_conversation_is_kept_while_short_texts_have_room_beside_it() {
+    let mut schedule = Schedule::new(SMALL);
+    let conversation: Vec<u32> = (0..60).collect();
+    for (id, prompt, expected) in
+        [(1, &conversation[..40], (0, 40)), (2, &[7; 5], (0, 5)), (3, &conversation, (40, 20))]
+    {
+        schedule.offer(wish(id, prompt, 5)).unwrap();
+        assert_eq!(read(&mut schedule), Some((id, expected.0, expected.1)));
+        let _ = schedule.end(id);
+    }
+}
+
+#[test]
 fn the_more_important_and_those_with_fewer_requests_come_first() {
-    let mut schedule = Schedule::new(Limits { rows: 1, ..LIMITS });
+    let mut schedule = Schedule::new(with_rows(1));
     let mut order = Vec::new();
     for (id, caller, priority) in [(1, 1, 0), (2, 1, 2), (3, 2, 1)] {
         schedule.offer(Wish { caller, priority, ..wish(id, &[1; 5], 5) }).unwrap();
@@ -149,7 +204,7 @@ fn the_more_important_and_those_with_fewer_requests_come_first() {
     }
     assert_eq!(order, [3, 2, 1]);
 
-    let mut schedule = Schedule::new(Limits { rows: 2, ..LIMITS });
+    let mut schedule = Schedule::new(with_rows(2));
     for (id, caller) in [(1, 1), (2, 1), (3, 2)] {
         schedule.offer(Wish { caller, ..wish(id, &[id as u32; 5], 5) }).unwrap();
     }

@@ -238,7 +238,7 @@ fn cache(Cache { bytes_max, lifetime }: &Cache) -> Vec<Row> {
     ]
 }
 
-fn generate(Generate { texts_max, tokens_max, cache_bytes_max, threads }: &Generate) -> Vec<Row> {
+fn generate(Generate { texts_max, tokens_max, cache_bytes_max, threads, spinning }: &Generate) -> Vec<Row> {
     vec![
         row("texts_max", texts_max, "Texts that are written at once, 1 to 64. More than 8 give little more."),
         open(
@@ -251,9 +251,16 @@ fn generate(Generate { texts_max, tokens_max, cache_bytes_max, threads }: &Gener
         row(
             "cache_bytes_max",
             cache_bytes_max,
-            "Most memory for what was read and written, of all texts together; where it does not fit, texts end earlier.",
+            "Most memory for what was read and written, of all texts together; beside a long text, fewer are written at once.",
         ),
-        open("threads", written(threads), "one for each core", "2", "Threads that compute."),
+        open("threads", written(threads), "as measured at load", "2", "Threads that compute."),
+        open(
+            "spinning",
+            written(spinning),
+            "as measured at load",
+            "false",
+            "Whether they spin while a token is computed.",
+        ),
     ]
 }
 
