@@ -131,7 +131,7 @@ impl TextRequest {
         self
     }
 
-    /// Most tokens of the answer; as many as the model's context has room for when it is not said.
+    /// Most tokens of the answer; as many as the node has room for when it is not said.
     pub const fn max_tokens(mut self, max_tokens: u32) -> Self {
         self.options.max_tokens = Some(max_tokens);
         self

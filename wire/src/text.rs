@@ -21,7 +21,7 @@ pub struct GenerateParams {
     /// Which version; `None` is the highest that is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
-    /// Most tokens of the text; `None` is as many as the model's context has room for.
+    /// Most tokens of the text; `None` is as many as the node has room for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_tokens: Option<u32>,
     /// Texts that end the answer and are no part of it.
@@ -204,7 +204,7 @@ pub struct GeneratedEnd {
 pub enum FinishReason {
     /// The model ended it, or a stop text came.
     Stop,
-    /// It has as many tokens as were asked for, or as the context has room for.
+    /// It has as many tokens as were asked for, or as the node has room for.
     Length,
     /// The model ended it with calls of tools. Only where the caller wants them told apart.
     #[serde(rename = "tool_calls")]

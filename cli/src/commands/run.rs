@@ -3,13 +3,17 @@
 use std::{
     io::{self, BufRead as _, IsTerminal as _, Read as _},
     thread,
+    time::Duration,
 };
 
 use clap::Args;
 use lineside_client::{CallError, ChatMessage, Client, TextRequest};
-use lineside_wire::{GeneratedEnd, ModelVersion};
+use lineside_wire::{GeneratedEnd, ModelInfo, ModelState, ModelVersion};
 use serde::Serialize;
-use tokio::sync::mpsc;
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
 use super::connect::{ConnectArgs, not_answered};
 use crate::{
@@ -19,6 +23,10 @@ use crate::{
 
 /// Longest question from a pipe, in bytes: more than any model's context.
 const QUESTION_BYTES_MAX: u64 = 1 << 20;
+
+/// How long a model that is being loaded is waited for, and how often it is asked whether it still is.
+const LOADED_WITHIN: Duration = Duration::from_secs(300);
+const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// `lineside run`.
 #[derive(Debug, Args)]
@@ -34,7 +42,7 @@ pub(crate) struct RunArgs {
     /// What the model is told before the conversation
     #[arg(long, value_name = "TEXT")]
     system: Option<String>,
-    /// Most tokens of an answer [default: as many as the context has room for]
+    /// Most tokens of an answer [default: as many as the node has room for]
     #[arg(long, value_name = "N")]
     max_tokens: Option<u32>,
     /// 0 always takes the likeliest token; more makes answers more varied [default: the model's own]
@@ -89,6 +97,8 @@ impl RunArgs {
             None => Some(piped()?),
         };
         connect.run(async move |client| {
+            // Beyond that time, the question's own error tells that it still loads.
+            let _ = timeout(LOADED_WITHIN, until_loaded(client, model.as_deref(), version)).await;
             let model = match model {
                 Some(model) => model,
                 None => only_model(client).await?,
@@ -124,12 +134,38 @@ fn piped() -> Result<String, Failure> {
     }
 }
 
+/// Waits while the model is being loaded, as it is for some seconds after a node's start.
+async fn until_loaded(client: &Client, name: Option<&str>, version: Option<ModelVersion>) {
+    let is_loading = async || client.models().await.is_ok_and(|models| is_loading(&models, name, version));
+    if !is_loading().await {
+        return;
+    }
+    output::note(format_args!("waiting for {} to be loaded", name.unwrap_or("the models")));
+    while is_loading().await {
+        sleep(LOOK_EVERY).await;
+    }
+}
+
+/// Whether nothing answers yet, and something may soon. Without a name that is any model: what it is, is known once it is loaded.
+fn is_loading(models: &[ModelInfo], name: Option<&str>, version: Option<ModelVersion>) -> bool {
+    let is_meant = |model: &&ModelInfo| {
+        name.is_none_or(|name| model.name.as_str() == name)
+            && version.is_none_or(|version| model.version == version)
+    };
+    let meant = || models.iter().filter(is_meant);
+    let answers = |model: &ModelInfo| model.state == ModelState::Ready && (name.is_some() || writes(model));
+    !meant().any(answers) && meant().any(|model| model.state == ModelState::Loading)
+}
+
+fn writes(model: &ModelInfo) -> bool {
+    model.engine.as_ref().is_some_and(|engine| engine.text.is_some())
+}
+
 /// The one language model that there is.
 async fn only_model(client: &Client) -> Result<String, Failure> {
     let models = client.models().await.map_err(|error| not_answered(&error))?;
-    let writes =
-        models.iter().filter(|model| model.engine.as_ref().is_some_and(|engine| engine.text.is_some()));
-    let mut names: Vec<_> = writes.map(|model| model.name.as_str().to_owned()).collect();
+    let mut names: Vec<_> =
+        models.iter().filter(|model| writes(model)).map(|model| model.name.as_str().to_owned()).collect();
     names.dedup();
     match &names[..] {
         [only] => Ok(only.clone()),
@@ -273,4 +309,25 @@ fn lines() -> mpsc::Receiver<String> {
         }
     });
     lines
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::commands::models::tests::model;
+
+    #[test]
+    fn a_model_is_waited_for_only_while_no_version_of_it_answers() {
+        let next = ModelInfo { version: ModelVersion(2), ..model("talk", ModelState::Loading) };
+        let models = [
+            model("add", ModelState::Ready),
+            model("spell", ModelState::Loading),
+            model("talk", ModelState::Ready),
+            next,
+        ];
+        let waits = |name, version: Option<u64>| is_loading(&models, name, version.map(ModelVersion));
+        assert!(waits(Some("spell"), None) && waits(Some("talk"), Some(2)) && waits(None, None));
+        assert!(!waits(Some("talk"), None) && !waits(Some("add"), None) && !waits(Some("unknown"), None));
+    }
 }

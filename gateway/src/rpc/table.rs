@@ -130,7 +130,7 @@ const GENERATE: &[Param] = &[
     optional("tools", "ChatTools", "What the model may call, in a conversation."),
     optional("tool_choice", "ToolChoice", "Whether it calls tools; as it thinks best when it is left out."),
     optional("response_format", "ResponseFormat", "What the answer must look like."),
-    optional("max_tokens", "Count", "Most tokens of the answer; as many as the context has room for."),
+    optional("max_tokens", "Count", "Most tokens of the answer; as many as the node has room for."),
     optional(
         "temperature",
         "Number",

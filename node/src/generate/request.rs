@@ -25,7 +25,7 @@ const ROLES: [&str; 5] = ["system", "developer", "user", "assistant", "tool"];
 pub struct GenerateRequest {
     /// What it follows.
     pub prompt: Prompt,
-    /// Most tokens of the answer; `None` is as many as the context has room for.
+    /// Most tokens of the answer; `None` is as many as the node has room for.
     pub max_tokens: Option<usize>,
     /// Texts that end the answer and are no part of it.
     pub stop: Vec<String>,

@@ -64,7 +64,7 @@ fn options() -> Value {
     let flag = |about: &str| json!({"type": "boolean", "description": about});
     json!({
         "model": text("Which model; may be left out where there is one language model."),
-        "max_tokens": count("Most tokens of the answer; without it as many as the context has room for."),
+        "max_tokens": count("Most tokens of the answer; without it as many as the node has room for."),
         "max_completion_tokens": count("The same by its later name."),
         "temperature": number("0 always takes the likeliest token."),
         "top_p": number("Draws from the likeliest tokens only, which together have this probability."),
