@@ -59,7 +59,10 @@ impl Model {
         floor
     }
 
+    /// One of two for each length. A tokenizer remembers up to 10,000 words, and to `talk` a prompt is one: ever new ones would
+    /// look like a leak for minutes.
     fn prompt(self, tokens: usize, random: &mut StdRng) -> String {
+        let mut random = StdRng::seed_from_u64(2 * tokens as u64 + random.random_range(0..2));
         (0..tokens).map(|_| self.words[random.random_range(0..self.words.len())]).collect()
     }
 
