@@ -9,7 +9,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -264,6 +264,8 @@ pub(crate) struct Copies {
     /// Jobs that were refused when the engine may have had them already: as many as are handed in while it is new that it does
     /// not answer.
     withdrawn: Mutex<Vec<JobId>>,
+    /// When the engine was made that got the first job of this process.
+    first_made_at: OnceLock<i128>,
 }
 
 impl std::fmt::Debug for Copies {
@@ -297,7 +299,13 @@ impl Drop for HandedIn<'_> {
 
 impl Copies {
     pub(crate) fn new(engine: Arc<dyn Engine>, own: NodeId, is_required: bool) -> Self {
-        Self { engine, own, is_required: is_required.into(), withdrawn: Mutex::default() }
+        Self {
+            engine,
+            own,
+            is_required: is_required.into(),
+            withdrawn: Mutex::default(),
+            first_made_at: OnceLock::new(),
+        }
     }
 
     /// Has jobs refused from now on that cannot be copied, or not.
@@ -316,6 +324,17 @@ impl Copies {
     /// When the engine began to know of jobs.
     pub(super) fn made_at(&self) -> Option<i128> {
         self.engine.made_at()
+    }
+
+    /// The same, of the engine that got the first job of this process.
+    pub(super) fn first_made_at(&self) -> Option<i128> {
+        self.first_made_at.get().copied()
+    }
+
+    fn note_engine(&self) {
+        if let Some(made_at) = self.made_at() {
+            self.first_made_at.get_or_init(|| made_at);
+        }
     }
 
     pub(crate) fn own(&self) -> NodeId {
@@ -356,7 +375,7 @@ impl Copies {
     /// Gives the engine a job that this member runs. `Conflict`: it has it.
     pub(super) async fn open(&self, id: JobId, job: &NewJob, created_at: UnixMs) -> Result<(), EngineError> {
         let open = Open::of(self.own, job, created_at);
-        self.write(id, open, job.request.body.clone(), Some(0), None).await
+        self.write(id, open, job.request.body.clone(), Some(0), None).await.inspect(|()| self.note_engine())
     }
 
     /// Tells what became of a job. `Conflict`: the engine has another end.
@@ -383,7 +402,7 @@ impl Copies {
     pub(super) async fn take_over(&self, id: JobId, open: &Read<Open>) -> Result<(), EngineError> {
         let head = Open { holder: self.own, ..open.head.clone() };
         let value = encode(&head, &open.body);
-        self.engine.write(key::<Open>(id), value, Some(open.revision), None).await.map(drop)
+        self.engine.write(key::<Open>(id), value, Some(open.revision), None).await.map(|_| self.note_engine())
     }
 
     /// Deletes what the engine has of a job that has not ended.

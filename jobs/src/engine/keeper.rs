@@ -247,7 +247,9 @@ impl Keeper {
     /// Asks about all jobs where others keep them than before, or the same ones with new disks: these know none.
     pub(super) async fn notice_new(&self, made_at: &mut Option<i128>) -> Result<(), StoreError> {
         let now = self.copies.made_at();
-        if now.is_some() && made_at.is_some() && now != *made_at {
+        // Servers may take a job, and be lost, before they are first looked at here.
+        let before = made_at.or(self.copies.first_made_at());
+        if now.is_some() && before.is_some() && now != before {
             info!("the servers with copies of jobs have begun anew: they are given all");
             self.store.ask_all().await?;
         }

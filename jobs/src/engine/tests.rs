@@ -304,18 +304,22 @@ async fn what_the_servers_lost_is_handed_in_again() {
 
 #[tokio::test]
 async fn servers_that_are_all_new_are_given_what_waits() {
-    let servers = Arc::new(Servers::default());
-    let press = Member::new(1, &servers);
-    let job = press.submit(vec![1]).await.unwrap();
-    let mut made_at = None;
-    press.keeper.notice_new(&mut made_at).await.unwrap();
-    servers.lose("");
-    servers.made_at.fetch_add(1, Relaxed);
-    press.keeper.notice_new(&mut made_at).await.unwrap();
-    press.settle().await;
-    press.settle().await;
-    assert_eq!(servers.count(&format!("open.{}", job.id)), 1);
-    assert!(press.run_one().await.is_some());
+    for were_looked_at in [true, false] {
+        let servers = Arc::new(Servers::default());
+        let press = Member::new(1, &servers);
+        let job = press.submit(vec![1]).await.unwrap();
+        let mut made_at = None;
+        if were_looked_at {
+            press.keeper.notice_new(&mut made_at).await.unwrap();
+        }
+        servers.lose("");
+        servers.made_at.fetch_add(1, Relaxed);
+        press.keeper.notice_new(&mut made_at).await.unwrap();
+        press.settle().await;
+        press.settle().await;
+        assert_eq!(servers.count(&format!("open.{}", job.id)), 1, "{were_looked_at}");
+        assert!(press.run_one().await.is_some());
+    }
 }
 
 #[tokio::test]
