@@ -9,7 +9,7 @@
 //!
 //! A [`Generator`] is a folder as people have it, of ONNX Runtime GenAI or of Hugging Face, that was loaded. Texts of several
 //! callers are written together: a new prompt joins between two tokens, and an ended one makes room at once. What a caller
-//! gets does not depend on the others.
+//! gets does not depend on the others, but for the rounding of an earlier answer that is kept, or read again.
 //!
 //! Limits: 64 requests that wait; 16 stop texts of 256 bytes; prompt and answer
 //! together end with the model's context.
@@ -48,8 +48,8 @@ mod stop;
 mod template;
 #[cfg(test)]
 mod tests;
+mod thread_benchmark;
 mod threading;
-mod timing;
 mod tokens;
 mod tools;
 mod worker;
@@ -86,8 +86,8 @@ pub(crate) use constraint::{MARK as GRAMMAR_MARK, child as prepare_grammar};
 pub(crate) use folder::{defect_in, folder_of, graph_in};
 pub(crate) use opening::{config, cores};
 pub(crate) use serve::TextsRunning;
+pub(crate) use thread_benchmark::{Resources, choose_threads};
 pub(crate) use threading::{ThreadChoice, Threading};
-pub(crate) use timing::{Resources, choose_threads};
 
 use crate::{
     engine::{Decoder, DecoderInfo, DecoderSpec, OnnxRuntime, STACK_BYTES, Stopper},

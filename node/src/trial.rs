@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A model that makes ONNX Runtime abort, that takes all memory or never ends takes only the trial with it. The trial opens
-//! the model, warms it up, measures it (`measure`, `generate::timing`) and reports; what it found is kept on disk under the
-//! model's hash, so that the next start need not try again. What failed is not kept: the next machine, or the next hour,
+//! the model, warms it up, measures it (`measure`, `generate::thread_benchmark`) and reports; what it found is kept on disk
+//! under the model's hash, so that the next start need not try again. What failed is not kept: the next machine, or the next hour,
 //! may have the memory.
 //!
 //! Limits: [`TrialConfig`], 64 KiB for an order or a finding, the last 4 KiB of what a trial says, 256 findings.

@@ -8,10 +8,10 @@
 //! A *row* is the place of one text in the cache. Rows are numbered from 0, and one [`step`](Decoder::step) runs the first
 //! so many of them. How many there are, and how long, is the cache's [`Layout`].
 
+mod file_buffer;
 mod graph;
 mod kv_cache;
 mod layout;
-mod pages;
 mod plain;
 mod shared;
 
@@ -194,12 +194,14 @@ impl OnnxRuntime {
         let unreadable = |error: io::Error| {
             OpenError::Refused(format!("{} cannot be read: {error}", spec.graph.display()))
         };
-        let file = pages::read(&spec.graph).map_err(unreadable)?;
+        let file = file_buffer::read(&spec.graph).map_err(unreadable)?;
         let (graph, rewritten) = graph::look(&file, &spec.names.logits)
             .ok_or_else(|| OpenError::NotAModel("no graph in it".to_owned()))?;
         let slow_products = rewritten.as_ref().map_or(0, |rewritten| rewritten.slow_products);
-        let rewritten =
-            rewritten.map(|rewritten| pages::join(&rewritten.pieces)).transpose().map_err(unreadable)?;
+        let rewritten = rewritten
+            .map(|rewritten| file_buffer::join(&rewritten.pieces))
+            .transpose()
+            .map_err(unreadable)?;
         drop(file);
         let session = self.decoder_session(spec, &graph, rewritten, slow_products).map_err(explain)?;
         let mut findings = Vec::new();

@@ -4,7 +4,7 @@
 //! that spin between two operators save their wake-ups, and keep their cores from the other models. Both are settings of a
 //! session, so the model is opened once for each that [`choose`] considers.
 //!
-//! Pure: `timing` opens the model and reads the clocks.
+//! Pure: `thread_benchmark` opens the model and reads the clocks.
 
 use std::{fmt, num::NonZeroUsize};
 
