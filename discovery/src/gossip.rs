@@ -39,7 +39,7 @@ use crate::{
     fetches::Fetches,
     identity::{ClusterTag, Identity, is_dialable},
     publish::Publisher,
-    summary::{MemberSummary, Summaries, SummaryHandler, shared_digest, state_digest},
+    summary::{MemberSummary, Summaries, SummaryHandler, digests},
     targets::Targets,
     timers::Timers,
     view::{Change, ClusterView, Roster},
@@ -126,7 +126,7 @@ pub(crate) struct Gossip {
     timers: Timers<Timer<Identity>>,
     codec: Codec,
     own: MemberState,
-    own_digest: (u64, u64),
+    own_digest: [u64; 3],
     roster: Roster,
     summaries: Rc<RefCell<Summaries>>,
     publisher: Publisher,
@@ -176,7 +176,7 @@ impl Gossip {
             runtime: AccumulatingRuntime::new(),
             timers: Timers::new(),
             codec,
-            own_digest: (state_digest(&own), shared_digest(&own)),
+            own_digest: digests(&own),
             roster: Roster::new(cluster, &own, now),
             own,
             summaries,
@@ -312,7 +312,7 @@ impl Gossip {
         }
         // Our id and our epoch are not the caller's to say.
         let state = MemberState { node: self.own.node, epoch: self.own.epoch, ..state };
-        let digest = (state_digest(&state), shared_digest(&state));
+        let digest = digests(&state);
         if digest != self.own_digest {
             self.own_digest = digest;
             self.publisher.now();
@@ -440,9 +440,10 @@ impl Gossip {
             leaving: self.leaving != Leaving::No,
             gateway: self.own.gateway,
             load: self.own.load,
-            digest: self.own_digest.0,
+            digest: self.own_digest[0],
             trust: self.own.trust,
-            shared: self.own_digest.1,
+            shared: self.own_digest[1],
+            extensions: self.own_digest[2],
         };
         let told = self.swim.add_broadcast(&summary.encode());
         let sent = if urgent { self.swim.broadcast(&mut self.runtime) } else { Ok(()) };

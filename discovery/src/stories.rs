@@ -352,6 +352,7 @@ fn a_forged_summary_lives_until_its_owners_next_word() {
         load: LoadReport::default(),
         digest: 1,
         shared: 0,
+        extensions: 0,
         trust: TrustStamp { number: 9, hash: 9 },
     };
     let codec = Codec::new(ClusterTag::of(CLUSTER));

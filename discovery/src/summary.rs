@@ -18,8 +18,8 @@ const SUMMARY_KIND: u8 = 1;
 /// Kind, node, epoch, sequence, revision, flags, load, digest, trust.
 const SUMMARY_BYTES: usize = 1 + 16 + 8 + 8 + 8 + 1 + 20 + 8 + 16;
 
-/// The same with the digest of shared models, which earlier releases do not write.
-const LONG_SUMMARY_BYTES: usize = SUMMARY_BYTES + 8;
+/// The same with the digests of shared models and of extensions, which earlier releases do not write.
+const LONG_SUMMARY_BYTES: usize = SUMMARY_BYTES + 8 + 8;
 
 /// Longest summary that is read and passed on: a later release may say more behind what this one knows, and several must
 /// fit one packet, whatever it says.
@@ -57,8 +57,10 @@ pub(crate) struct MemberSummary {
     pub(crate) digest: u64,
     /// The newest trust list that it goes by: whoever has an older one asks it for this one.
     pub(crate) trust: TrustStamp,
-    /// Of the models that it shares: see [`shared_digest`]. 0 where it shares none, or is of an earlier release.
+    /// Of the models that it shares: see `shared_digest`. 0 where it shares none, or is of an earlier release.
     pub(crate) shared: u64,
+    /// Digest of [`MemberState::extensions`]; 0 where there are none.
+    pub(crate) extensions: u64,
 }
 
 /// Why bytes are no summary.
@@ -94,8 +96,11 @@ impl MemberSummary {
         bytes.put_u64(self.trust.number);
         bytes.put_u64(self.trust.hash);
         // As earlier releases write it, where there is nothing to say.
-        if self.shared != 0 {
+        if self.shared != 0 || self.extensions != 0 {
             bytes.put_u64(self.shared);
+        }
+        if self.extensions != 0 {
+            bytes.put_u64(self.extensions);
         }
         bytes
     }
@@ -141,6 +146,7 @@ impl MemberSummary {
             digest: bytes.get_u64(),
             trust: TrustStamp { number: bytes.get_u64(), hash: bytes.get_u64() },
             shared: bytes.try_get_u64().unwrap_or_default(),
+            extensions: bytes.try_get_u64().unwrap_or_default(),
         }))
     }
 }
@@ -238,6 +244,18 @@ impl foca::BroadcastHandler<Identity> for SummaryHandler {
     }
 }
 
+/// The digests of a state, in the order of a summary.
+pub(crate) fn digests(state: &MemberState) -> [u64; 3] {
+    // A digest of their own: a member that cannot read the extensions would never arrive at one that covers them, and
+    // would fetch the state again and again.
+    let extensions = state.extensions().map_or(0, |bytes| {
+        let mut digest = Fnv::new();
+        digest.bytes(&bytes);
+        digest.0
+    });
+    [state_digest(state), shared_digest(state), extensions]
+}
+
 /// A number for what a member says of itself and no summary carries: its models, its certificate, its names. They change
 /// seldom, and whoever knows another number asks for the state.
 ///
@@ -262,7 +280,7 @@ pub(crate) fn state_digest(state: &MemberState) -> u64 {
 
 /// The same for the models that a member shares. A number of its own: members of earlier releases do not know what it is
 /// of, and would ask for the state again and again.
-pub(crate) fn shared_digest(state: &MemberState) -> u64 {
+fn shared_digest(state: &MemberState) -> u64 {
     let Some(shared) = &state.shared else { return 0 };
     let mut digest = Fnv::new();
     for copy in &shared.copies {
@@ -383,6 +401,7 @@ mod tests {
             digest: 0,
             trust: TrustStamp::default(),
             shared: 0,
+            extensions: 0,
         }
     }
 
@@ -408,6 +427,7 @@ mod tests {
                 digest: numbers.3,
                 trust: TrustStamp { number: numbers.4, hash: numbers.5 },
                 shared: numbers.3 | 1,
+                extensions: numbers.3 | 2,
             },
         )
     }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::{
     identity::Identity,
-    summary::{MemberSummary, shared_digest, state_digest},
+    summary::{MemberSummary, digests},
 };
 
 /// One member as this process sees it.
@@ -94,7 +94,7 @@ pub(crate) struct Roster {
     /// States of peers that SWIM has not listed yet: the greeting comes first.
     early: BTreeMap<NodeId, MemberState>,
     /// Of each row's state: computed once, compared often.
-    digests: BTreeMap<NodeId, (u64, u64)>,
+    digests: BTreeMap<NodeId, [u64; 3]>,
 }
 
 /// Peers that greeted and are not listed: a few are on their way in, more can only be waiting at a full cluster.
@@ -160,7 +160,7 @@ impl Roster {
         let Some(row) = self.view.members.get_mut(&identity.node) else {
             let state = self.early.remove(&identity.node);
             if let Some(state) = &state {
-                self.digests.insert(identity.node, (state_digest(state), shared_digest(state)));
+                self.digests.insert(identity.node, digests(state));
             }
             let row = Member {
                 node: identity.node,
@@ -211,7 +211,7 @@ impl Roster {
         let newer = row.state.as_ref().is_none_or(|known| version(known) <= version(&state));
         let mut next = Member { seen: now, ..(**row).clone() };
         if newer {
-            self.digests.insert(state.node, (state_digest(&state), shared_digest(&state)));
+            self.digests.insert(state.node, digests(&state));
             next.state = Some(state);
         }
         let summary = summary.filter(|summary| summary.epoch == row.epoch);
@@ -264,7 +264,8 @@ impl Roster {
         state.epoch < row.epoch
             || summary.is_some_and(|summary| {
                 state.revision < summary.revision
-                    && (self.digests.get(&node) != Some(&(summary.digest, summary.shared))
+                    && (self.digests.get(&node)
+                        != Some(&[summary.digest, summary.shared, summary.extensions])
                         || summary.gateway != state.gateway)
             })
     }
@@ -345,8 +346,9 @@ mod tests {
             leaving: false,
             gateway: false,
             load: LoadReport { running: 3, queued: 2, slots: 4, limit: 0, call_us: 0 },
-            digest: state_digest(&state(WELD, epoch, revision)),
+            digest: digests(&state(WELD, epoch, revision))[0],
             shared: 0,
+            extensions: 0,
             trust: TrustStamp::default(),
         }
     }

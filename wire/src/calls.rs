@@ -432,6 +432,9 @@ pub struct MemberState {
     /// The texts are for people.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub problems: BTreeMap<String, String>,
+    /// Problems and warnings that this member has found, each with its model where it is about one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub diagnostics: Vec<crate::Diagnostic>,
     /// What an operator says of the machine (`member.labels`).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
@@ -466,9 +469,22 @@ impl MemberState {
             trust: TrustStamp { number: 0, hash: 0 },
             authority: false,
             problems: BTreeMap::new(),
+            diagnostics: Vec::new(),
             labels: BTreeMap::new(),
             shared: None,
         }
+    }
+
+    /// The fields that released members do not read, encoded for the gossip digest; `None` if all are empty.
+    ///
+    /// # Panics
+    /// Never: the fields can be encoded.
+    #[must_use]
+    pub fn extensions(&self) -> Option<Vec<u8>> {
+        let desired = self.shared.as_ref().and_then(|shared| shared.desired);
+        let is_empty = self.diagnostics.is_empty() && desired.is_none();
+        let fields = (&self.diagnostics, desired);
+        (!is_empty).then(|| rmp_serde::to_vec(&fields).expect("our own types are serializable"))
     }
 }
 

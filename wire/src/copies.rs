@@ -101,6 +101,9 @@ pub struct SharedModels {
     /// Memory for models, in bytes, those that it has included; 0 where it does not say.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub memory_bytes: u64,
+    /// Hash of the desired states that it has, which `models.desired` returns; absent if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub desired: Option<ContentHash>,
 }
 
 /// One version of a model on one member.

@@ -38,17 +38,13 @@ pub mod testing;
 mod text;
 mod trust;
 
-pub use activity::{ActivityResult, ModelActivity};
+pub use activity::*;
 pub use calls::{
     CallContext, CancelParams, ClusterStatus, Empty, Greeting, Health, InferParams, InferResult, LoadReport,
     MemberRow, MemberState, MembersResult, ModelInfo, ModelParams, ModelState, ModelsResult,
     PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec, method,
 };
-pub use copies::{
-    COPIES_MAX, ContentHash, GREETED_COPIES_MAX, HeldPieces, InvalidHash, ManifestFile, ManifestParams,
-    ModelCopy, ModelManifest, ModelRemoval, OfferParams, OfferResult, PIECE_BYTES, PieceParams, RemoveParams,
-    RemoveResult, SharedModels,
-};
+pub use copies::*;
 pub use fault::{Executed, FAULT_MESSAGE_BYTES_MAX, Fault, FaultCode};
 pub use frame::{FRAME_HEAD_BYTES, FrameHead, FrameKind, InvalidFrame, Limits};
 pub use ids::{ClusterId, InvalidId, InvalidModelName, ModelName, ModelVersion, NodeId, Role};
@@ -63,12 +59,13 @@ pub use message::{
     shared_part,
 };
 pub use payload::{AlignedBuffer, PayloadBuilder, TENSOR_ALIGN, aligned_len};
-pub use rollout::{RolloutInfo, RolloutOrder, RolloutParams, RolloutResult, RolloutState, RolloutStatus};
+pub use problem::{Diagnostic, Severity};
+pub use rollout::*;
 pub use service::{
     BatchStatistics, BatchingInfo, ChangeParams, ChangeResult, DeclaredInfo, EngineInfo, Isolation,
     ModelStatistics, NodeChange, Spent, StatisticsParams, StatisticsResult, Task, VersionPolicy,
 };
-pub use settings::{SettingsParams, SettingsResult, SettingsStep};
+pub use settings::*;
 pub use split::{TENSORS_MAX, Tensor, join_tensors, split_pieces, split_tensors};
 pub use standing::{InvalidStanding, Standing};
 pub use strict::{DEPTH_MAX, InvalidDocument, MAP_ENTRIES_MAX};

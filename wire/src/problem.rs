@@ -1,5 +1,9 @@
 //! What the problems of a member are about: the keys of [`MemberState::problems`](crate::MemberState::problems).
 
+use serde::{Deserialize, Serialize};
+
+use crate::ModelName;
+
 /// A member cannot read the authority that lies on its disk.
 pub const AUTHORITY: &str = "authority";
 /// A node cannot read its model repository.
@@ -12,3 +16,31 @@ pub const BROKERS: &str = "brokers";
 pub const JOBS: &str = "jobs";
 /// All that this release knows.
 pub const ALL: [&str; 5] = [AUTHORITY, MODELS, COPIES, BROKERS, JOBS];
+
+/// Most diagnostics that a member reports about one subject: its state must fit a greeting.
+pub const DIAGNOSTICS_PER_SUBJECT_MAX: usize = 8;
+
+/// Whether a diagnostic makes the cluster degraded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Needs an operator: the cluster is degraded.
+    Problem,
+    /// Worth knowing, and the cluster is still healthy. A severity of a later release is read as this.
+    #[serde(other)]
+    Warning,
+}
+
+/// One problem or warning that a member reports.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Diagnostic {
+    /// Whether it degrades the cluster.
+    pub severity: Severity,
+    /// Its subject, such as [`COPIES`].
+    pub about: String,
+    /// The model that it concerns. Callers without the right to that model do not see it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub model: Option<ModelName>,
+    /// What is wrong and what to do, for a person. Readers put the member's name in front.
+    pub message: String,
+}

@@ -8,8 +8,8 @@ use std::sync::{
 use arc_swap::ArcSwap;
 use lineside_certs::Identity;
 use lineside_wire::{
-    ClusterId, GREETED_COPIES_MAX, Greeting, MemberState, NodeId, PROTOCOL_VERSION, REQUEST_LIST_BYTES_MAX,
-    shorten_models,
+    ClusterId, Diagnostic, GREETED_COPIES_MAX, Greeting, MemberState, NodeId, PROTOCOL_VERSION,
+    REQUEST_LIST_BYTES_MAX, problem, shorten_models,
 };
 
 use super::clock_skew;
@@ -116,6 +116,18 @@ impl LocalMember {
         let node = self.state.load().node;
         let is_told = |loaded: &u64| told(node).is_some_and(|told| *loaded <= told);
         (!self.loaded.get().is_some_and(is_told)).then_some(node)
+    }
+
+    /// Replaces the diagnostics about one subject. Returns the new state if they differ.
+    pub(crate) fn set_diagnostics(&self, about: &str, mut new: Vec<Diagnostic>) -> Option<MemberState> {
+        // Problems sort before warnings, so that the limit never hides that the cluster is degraded.
+        new.sort();
+        new.truncate(problem::DIAGNOSTICS_PER_SUBJECT_MAX);
+        self.change(|state| {
+            state.diagnostics.retain(|diagnostic| diagnostic.about != about);
+            state.diagnostics.extend(new);
+            state.diagnostics.sort();
+        })
     }
 
     /// Changes the state; gives the new one, under its next revision, when something is different.

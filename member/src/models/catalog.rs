@@ -207,6 +207,7 @@ impl Catalog {
             removals: self.known.removals.clone(),
             labels: self.labels.clone(),
             memory_bytes: self.memory_bytes,
+            desired: None,
         };
         shared.copies.truncate(COPIES_MAX);
         Decision {
