@@ -16,6 +16,9 @@ use super::{
 /// The name of these tables.
 pub(super) const SECTION: &str = "brokers";
 
+/// The key of a pushed table that removes the table of the same name.
+pub(super) const REMOVE: &str = "remove";
+
 /// Ways in of one member: each has a connection, and is looked at by itself.
 const BROKERS_MAX: usize = 64;
 
@@ -134,9 +137,11 @@ const REQUIRED: [&str; 4] = ["name", "kind", "url", "model"];
 /// Where a part of the file is.
 type Place<'a> = dyn Fn(std::ops::Range<usize>) -> Origin + 'a;
 
-/// Reads all tables of one file.
+/// Reads all tables of one file, and merges them by name into `base`. `None`: the file is the member's own, which has
+/// nothing to remove.
 pub(super) fn read(
     tables: &Spanned<DeValue<'_>>,
+    base: Option<Vec<BrokerConfig>>,
     place: &Place<'_>,
     mistakes: &mut Vec<Mistake>,
 ) -> Vec<BrokerConfig> {
@@ -146,19 +151,32 @@ pub(super) fn read(
         value: raw_spanned(value).describe(),
         allowed: "a table for each, at most 64, that begins with [[brokers]]",
     };
-    let entries = match tables.get_ref() {
-        DeValue::Array(entries) if entries.len() <= BROKERS_MAX => entries,
-        _ => {
-            mistakes.push(not_allowed(tables));
-            return Vec::new();
-        }
+    let DeValue::Array(entries) = tables.get_ref() else {
+        mistakes.push(not_allowed(tables));
+        return Vec::new();
     };
-    let mut brokers: Vec<BrokerConfig> = Vec::new();
+    let may_remove = base.is_some();
+    let base = base.unwrap_or_default();
+    let is_named = |name: &str| entries.iter().any(|entry| name_of(entry) == Some(name));
+    let mut brokers: Vec<_> = base.iter().filter(|broker| !is_named(&broker.name)).cloned().collect();
     for entry in entries {
         let DeValue::Table(values) = entry.get_ref() else {
             mistakes.push(not_allowed(entry));
             continue;
         };
+        if may_remove && entry.get_ref().get(REMOVE).is_some() {
+            if !is_removal(entry, entries) {
+                let why =
+                    "a removal has only a name and remove = true, and no other table has its name".to_owned();
+                let remedy = "leave out remove, or everything else for this name";
+                mistakes.push(Mistake::Conflict { place: place(entry.span()), key: SECTION, why, remedy });
+            }
+            continue;
+        }
+        if brokers.len() == BROKERS_MAX {
+            mistakes.push(not_allowed(tables));
+            return Vec::new();
+        }
         let mut broker = BrokerConfig::default();
         let told = mistakes.len();
         mistakes.extend(values.iter().filter_map(|(name, value)| set(&mut broker, name, value, place)));
@@ -170,7 +188,22 @@ pub(super) fn read(
         }
         brokers.push(broker);
     }
+    // A replaced table keeps its position: another order would count as a change, and cost a restart.
+    brokers.sort_by_key(|broker| base.iter().position(|old| old.name == broker.name).unwrap_or(usize::MAX));
     brokers
+}
+
+fn name_of<'a>(table: &'a Spanned<DeValue<'_>>) -> Option<&'a str> {
+    table.get_ref().get("name")?.get_ref().as_str()
+}
+
+/// Whether a table is a valid removal, and the only one of its name among the tables of its file.
+fn is_removal(table: &Spanned<DeValue<'_>>, all: &[Spanned<DeValue<'_>>]) -> bool {
+    let name = name_of(table);
+    matches!(table.get_ref(), DeValue::Table(values) if values.len() == 2)
+        && table.get_ref().get(REMOVE).is_some_and(|value| matches!(value.get_ref(), DeValue::Boolean(true)))
+        && name.is_some_and(is_name)
+        && all.iter().filter(|other| name_of(other) == name).count() == 1
 }
 
 /// Sets one key of a table, or says why not.

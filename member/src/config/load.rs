@@ -18,6 +18,7 @@ use super::{
     Config, Control, GatewayConfig, Node, Tls, brokers,
     error::{InvalidConfig, Mistake},
     keys::{KEYS, Key},
+    merge::merges_brokers,
     pushed::PushedSettings,
     setting::Raw,
 };
@@ -216,14 +217,14 @@ fn gathered(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Loading {
     let mut loading = Loading::default();
     if let Some(file) = &sources.file {
         match std::fs::read(file) {
-            Ok(bytes) => loading.file(file, &bytes),
+            Ok(bytes) => loading.file(file, &bytes, Layer::Own),
             Err(error) => {
                 loading.mistakes.push(Mistake::Unreadable { file: file.clone(), reason: error.to_string() });
             }
         }
     }
     if let Some((file, text)) = pushed {
-        loading.file(file, text);
+        loading.file(file, text, Layer::Pushed);
     }
     loading.environment(&sources.environment);
     loading.flags(&sources.flags);
@@ -236,8 +237,16 @@ fn gathered(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Loading {
 /// Every mistake that was found.
 pub fn load_file(file: &Path, bytes: &[u8]) -> Result<LoadedConfig, InvalidConfig> {
     let mut loading = Loading::default();
-    loading.file(file, bytes);
+    // The file may be one for `config push`.
+    loading.file(file, bytes, Layer::Pushed);
     loading.finish()
+}
+
+/// The role of a file among the sources.
+#[derive(Clone, Copy)]
+enum Layer {
+    Own,
+    Pushed,
 }
 
 #[derive(Default)]
@@ -248,7 +257,7 @@ struct Loading {
 }
 
 impl Loading {
-    fn file(&mut self, file: &Path, bytes: &[u8]) {
+    fn file(&mut self, file: &Path, bytes: &[u8], layer: Layer) {
         let text = match text::read(bytes.to_vec()) {
             Ok(text) => text,
             Err(error) => {
@@ -267,7 +276,12 @@ impl Loading {
         };
         for (section, entries) in table {
             if section.get_ref() == brokers::SECTION {
-                self.config.brokers = brokers::read(&entries, &place, &mut self.mistakes);
+                let base = match layer {
+                    Layer::Own => None,
+                    Layer::Pushed if merges_brokers(&text) => Some(std::mem::take(&mut self.config.brokers)),
+                    Layer::Pushed => Some(Vec::new()),
+                };
+                self.config.brokers = brokers::read(&entries, base, &place, &mut self.mistakes);
                 self.origins.insert(brokers::SECTION.to_owned(), place(section.span()));
                 continue;
             }

@@ -16,11 +16,8 @@ use std::{
 };
 
 use lineside_disk::{self as disk, text};
-use toml::{Table, Value};
 
-/// What a push begins with that takes the place of all that was pushed before. Every other one leaves alone what it does
-/// not name. A comment to whoever reads the file.
-pub const REPLACES_ALL: &str = "# In the place of all that was pushed before.\n";
+use super::merge::merge;
 
 /// The settings, below the data directory.
 const FILE: &str = "settings.toml";
@@ -82,26 +79,13 @@ impl PushedSettings {
         disk::read(&self.file(), SETTINGS_BYTES_MAX)
     }
 
-    /// What they would be after a push of this text: its settings, and those before that it does not name. What is no TOML
-    /// comes back as it is, for whoever loads it to say so.
+    /// Returns the settings as they would be after a push of this text.
     ///
     /// # Errors
-    /// Those before cannot be read.
-    pub fn with(&self, text: String) -> io::Result<String> {
-        let before = if text.starts_with(REPLACES_ALL) { None } else { self.read()? };
-        let before = before.and_then(table).filter(|before| !before.is_empty());
-        let (Some(mut all), Some(new)) = (before, table(text.clone().into_bytes())) else { return Ok(text) };
-        for (section, entries) in new {
-            let entries = match (all.remove(&section), entries) {
-                (Some(Value::Table(mut before)), Value::Table(entries)) => {
-                    before.extend(entries);
-                    Value::Table(before)
-                }
-                (_, entries) => entries,
-            };
-            all.insert(section, entries);
-        }
-        Ok(toml::to_string(&all).unwrap_or(text))
+    /// The present ones cannot be read.
+    pub fn with(&self, push: &str) -> io::Result<String> {
+        let before = self.read()?.and_then(|bytes| text::read(bytes).ok());
+        Ok(merge(&before.unwrap_or_default(), push))
     }
 
     /// Puts others in their place. Those before are there until [`PushedSettings::keep`], however often this is done, and
@@ -191,10 +175,6 @@ impl PushedSettings {
     }
 }
 
-fn table(settings: Vec<u8>) -> Option<Table> {
-    text::read(settings).ok()?.parse().ok()
-}
-
 fn write(file: &Path, text: &[u8]) -> io::Result<()> {
     disk::write_whole(file, text, disk::SECRET_MODE)
 }
@@ -209,6 +189,7 @@ fn remove(file: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::REPLACES_ALL;
 
     fn pushed() -> (tempfile::TempDir, PushedSettings) {
         let home = tempfile::tempdir().expect("a directory");
@@ -253,14 +234,14 @@ mod tests {
     fn a_push_leaves_alone_what_it_does_not_name_unless_it_replaces_all() {
         let (_home, pushed) = pushed();
         let first = "# Of the plant\n[gateway]\nkeys = \"required\"\nburst = 7\n";
-        assert_eq!(pushed.with(first.to_owned()).expect("readable"), first);
+        assert_eq!(pushed.with(first).expect("readable"), first);
         pushed.replace(first.as_bytes()).expect("writable");
         let second = "[gateway]\nburst = 9\n[log]\nlevel = \"debug\"\n";
-        let both = pushed.with(second.to_owned()).expect("readable");
+        let both = pushed.with(second).expect("readable");
         let expected = "[gateway]\nkeys = \"required\"\nburst = 9\n[log]\nlevel = \"debug\"\n";
-        assert_eq!(table(both.into_bytes()), table(expected.into()));
+        assert_eq!(both.parse::<toml::Table>(), expected.parse());
         for as_it_is in [format!("{REPLACES_ALL}{second}"), "no settings".to_owned()] {
-            assert_eq!(pushed.with(as_it_is.clone()).expect("readable"), as_it_is);
+            assert_eq!(pushed.with(&as_it_is).expect("readable"), as_it_is);
         }
     }
 

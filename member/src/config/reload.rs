@@ -1,5 +1,7 @@
 //! What a running member does with settings that changed: some are put in force, the others wait for a restart.
 
+use std::fmt;
+
 use super::{
     Config, brokers,
     keys::{KEYS, Key},
@@ -24,6 +26,51 @@ pub fn changed_keys(old: &Config, new: &Config) -> ChangedKeys {
         changed.later.push(brokers::SECTION.to_owned());
     }
     changed
+}
+
+/// The change of one `[[brokers]]` table, by its name. Members list these among the settings that need a restart.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BrokerChange {
+    /// The table is new.
+    Starts(String),
+    /// The table has other values.
+    Changes(String),
+    /// The table is gone: no more requests are taken from its folder or broker.
+    Stops(String),
+}
+
+impl BrokerChange {
+    /// Compares the tables of two configurations.
+    pub fn between(old: &Config, new: &Config) -> Vec<Self> {
+        let has = |config: &Config, name: &str| config.brokers.iter().any(|broker| broker.name == name);
+        let gone = old.brokers.iter().filter(|broker| !has(new, &broker.name));
+        let mut changes: Vec<_> = gone.map(|broker| Self::Stops(broker.name.clone())).collect();
+        for broker in new.brokers.iter().filter(|broker| !old.brokers.contains(broker)) {
+            let name = broker.name.clone();
+            changes.push(if has(old, &name) { Self::Changes(name) } else { Self::Starts(name) });
+        }
+        changes
+    }
+
+    /// Parses the displayed form; `None` for the name of a setting.
+    pub fn parse(text: &str) -> Option<Self> {
+        match text.split_once(' ')? {
+            ("starts", name) => Some(Self::Starts(name.to_owned())),
+            ("changes", name) => Some(Self::Changes(name.to_owned())),
+            ("stops", name) => Some(Self::Stops(name.to_owned())),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for BrokerChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Starts(name) => write!(f, "starts {name}"),
+            Self::Changes(name) => write!(f, "changes {name}"),
+            Self::Stops(name) => write!(f, "stops {name}"),
+        }
+    }
 }
 
 impl Config {

@@ -13,7 +13,9 @@ use super::{
     cordon::{DrainSignal, may},
     signals::ReloadSignal,
 };
-use crate::config::{ChangedKeys, Config, ConfigSource, InvalidConfig, Origin, PushedSettings, changed_keys};
+use crate::config::{
+    BrokerChange, ChangedKeys, Config, ConfigSource, InvalidConfig, Origin, PushedSettings, changed_keys,
+};
 
 /// How long a member that was restarted with new settings waits to hear that it is well: its models may load for minutes.
 const TRIAL: Duration = Duration::from_secs(300);
@@ -84,7 +86,7 @@ impl SettingsRpc {
             let pushed = source.pushed();
             let text = match step {
                 SettingsStep::Check | SettingsStep::Apply => {
-                    pushed.with(text).map_err(|error| error.to_string())?
+                    pushed.with(&text).map_err(|error| error.to_string())?
                 }
                 SettingsStep::Restart | SettingsStep::Keep | SettingsStep::TakeBack => text,
             };
@@ -174,6 +176,13 @@ fn compare(source: &ConfigSource, started: &Config, has_gateway: bool, text: &st
     let present = source.load().map_or_else(|_| started.clone(), |loaded| loaded.config);
     let ChangedKeys { mut live, .. } = changed_keys(&present, &new.config);
     let ChangedKeys { mut later, .. } = changed_keys(started, &new.config);
+    let brokers = BrokerChange::between(started, &new.config);
+    if !has_gateway || brokers.is_empty() {
+        // Only gateways take requests from brokers, and the order of the tables means nothing.
+        later.retain(|key| key != "brokers");
+    } else {
+        later.extend(brokers.iter().map(BrokerChange::to_string));
+    }
     if !has_gateway {
         // They are in force nowhere here. Any member can keep copies of the gateways' jobs.
         for keys in [&mut live, &mut later] {
@@ -214,6 +223,20 @@ mod tests {
         // The same once more: only the restart is left to do.
         let again = compare(&source, &started, true, text);
         assert_eq!((again.live.len(), again.later.len()), (0, 1));
+    }
+
+    #[test]
+    fn a_push_names_the_brokers_that_it_starts_and_stops() {
+        let home = tempfile::tempdir().expect("a directory");
+        let source = source(home.path());
+        let folder = |name: &str| {
+            format!("[[brokers]]\nname = \"{name}\"\nkind = \"folder\"\nurl = \"/{name}\"\nmodel = \"add\"\n")
+        };
+        let started = source.load_with(folder("old").as_bytes()).expect("good").config;
+        let later = compare(&source, &started, true, &folder("new")).later;
+        assert_eq!(later, ["brokers", "stops old", "starts new"]);
+        assert_eq!(BrokerChange::parse(&later[1]), Some(BrokerChange::Stops("old".to_owned())));
+        assert!(compare(&source, &started, false, &folder("new")).later.is_empty(), "a node has no brokers");
     }
 
     #[test]

@@ -39,3 +39,27 @@ async fn settings_reach_a_member_and_go_back_when_it_does_not_start_with_them() 
     let sum = floor.lineside("gateway", &["infer", "add", "--input", "a=[1]", "--input", "b=[2]"]).await;
     assert_eq!(sum.code, Some(0), "the gateway serves: {sum:?}");
 }
+
+#[tokio::test]
+async fn pushed_brokers_are_merged_by_name_and_those_that_stop_are_listed() {
+    let mut floor = Floor::empty(&["add"]).await;
+    floor.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
+    copy_private(&floor.path(AUTHORITY_DIRECTORY), &floor.member("press").data().join(AUTHORITY_DIRECTORY));
+    let file = floor.path("new.toml");
+    let push = async |text: String| {
+        fs::write(&file, text).unwrap();
+        let pushed = floor.lineside("press", &["config", "push", file.to_str().unwrap()]).await;
+        assert_eq!(pushed.code, Some(0), "{pushed:?}");
+        pushed.stdout
+    };
+    for name in ["camera-4", "camera-5"] {
+        let folder = floor.path(name);
+        fs::create_dir(&folder).unwrap();
+        push(format!("[[brokers]]\nname = {name:?}\nkind = \"folder\"\nurl = {folder:?}\nmodel = \"add\"\n"))
+            .await;
+    }
+    let removed = push("[[brokers]]\nname = \"camera-4\"\nremove = true\n".to_owned()).await;
+    assert!(removed.contains("gateway: brokers (restarted); stopped camera-4\n"), "{removed}");
+    let shown = floor.lineside_in(floor.member("gateway").data(), &["config", "show"]).await.stdout;
+    assert!(shown.contains("camera-5") && !shown.contains("camera-4"), "{shown}");
+}

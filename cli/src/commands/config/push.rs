@@ -19,7 +19,7 @@ use crate::{
         drain::Operator,
         passphrase::PassphraseArgs,
     },
-    config::{REPLACES_ALL, load_file},
+    config::{BrokerChange, REPLACES_ALL, load_file},
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs, Progress},
 };
@@ -61,6 +61,27 @@ pub(in crate::commands) struct Pushed {
     name: String,
     live: Vec<String>,
     restarted: Vec<String>,
+    /// Names of the `[[brokers]]` tables that stop.
+    stopped: Vec<String>,
+}
+
+impl Pushed {
+    fn new(name: String, SettingsResult { live, later, .. }: SettingsResult) -> Self {
+        let mut pushed = Self { name, live, restarted: Vec::new(), stopped: Vec::new() };
+        for entry in later {
+            match BrokerChange::parse(&entry) {
+                None => pushed.restarted.push(entry),
+                Some(BrokerChange::Stops(broker)) => pushed.stopped.push(broker),
+                Some(BrokerChange::Starts(_) | BrokerChange::Changes(_)) => {}
+            }
+        }
+        pushed
+    }
+}
+
+/// Whether a member changes its brokers without naming them: it runs a release that does not merge them by name.
+fn replaces_all_brokers(SettingsResult { later, .. }: &SettingsResult) -> bool {
+    later.iter().any(|key| key == "brokers") && !later.iter().any(|key| BrokerChange::parse(key).is_some())
 }
 
 impl PushArgs {
@@ -118,6 +139,12 @@ pub(in crate::commands) async fn push(
         ));
     }
     let checked = ask_all(client, rows, &members, SettingsStep::Check, text).await?;
+    for row in members.iter().filter(|row| checked.get(&row.node).is_some_and(replaces_all_brokers)) {
+        output::note(format_args!(
+            "warning: {} runs an earlier release, which stops every [[brokers]] table that is not in this file",
+            label(rows, row)
+        ));
+    }
     if !only_checks {
         let applied = ask_all(client, rows, &members, SettingsStep::Apply, text).await;
         if let Err(failure) = applied {
@@ -125,10 +152,9 @@ pub(in crate::commands) async fn push(
             return Err(failure);
         }
     }
-    let pushed = members.iter().map(|row| {
-        let SettingsResult { live, later, .. } = checked.get(&row.node).cloned().unwrap_or_default();
-        Pushed { name: label(rows, row), live, restarted: later }
-    });
+    let pushed = members
+        .iter()
+        .map(|row| Pushed::new(label(rows, row), checked.get(&row.node).cloned().unwrap_or_default()));
     let pushed: Vec<_> = pushed.collect();
     if !only_checks {
         let needs_restart =
@@ -310,17 +336,22 @@ fn has_label(row: &MemberRow, label: Option<&str>) -> bool {
 }
 
 fn told(pushed: &[Pushed], only_checks: bool) -> String {
-    let line = |Pushed { name, live, restarted }: &Pushed| {
+    let line = |Pushed { name, live, restarted, stopped }: &Pushed| {
         let all = [live.as_slice(), restarted].concat();
         let restart = match (restarted.is_empty(), only_checks) {
             (true, _) => "",
             (false, true) => " (needs a restart)",
             (false, false) => " (restarted)",
         };
+        let stops = match (stopped.is_empty(), only_checks) {
+            (true, _) => String::new(),
+            (false, true) => format!("; would stop {}", stopped.join(", ")),
+            (false, false) => format!("; stopped {}", stopped.join(", ")),
+        };
         if all.is_empty() {
             format!("{name}: nothing changes\n")
         } else {
-            format!("{name}: {}{restart}\n", all.join(", "))
+            format!("{name}: {}{restart}{stops}\n", all.join(", "))
         }
     };
     pushed.iter().map(line).collect()
@@ -347,11 +378,26 @@ mod tests {
     }
 
     #[test]
+    fn brokers_that_a_push_would_stop_are_listed() {
+        let result = |later: &[&str]| SettingsResult {
+            later: later.iter().map(|key| (*key).to_owned()).collect(),
+            ..SettingsResult::default()
+        };
+        let merged = result(&["brokers", "stops camera-4", "starts camera-5"]);
+        assert!(!replaces_all_brokers(&merged) && replaces_all_brokers(&result(&["brokers"])));
+        assert_eq!(
+            told(&[Pushed::new("press".to_owned(), merged)], true),
+            "press: brokers (needs a restart); would stop camera-4\n"
+        );
+    }
+
+    #[test]
     fn it_is_told_what_changed_where() {
         let pushed = |restarted: &[&str]| Pushed {
             name: "press".to_owned(),
             live: vec!["log.level".to_owned()],
             restarted: restarted.iter().map(|key| (*key).to_owned()).collect(),
+            stopped: Vec::new(),
         };
         assert_eq!(
             told(&[pushed(&["gateway.shards"])], false),

@@ -1,0 +1,142 @@
+//! Merges a push into the settings that were pushed before. Pure.
+//!
+//! Keys replace keys, and `[[brokers]]` tables replace tables of the same name.
+
+use toml::{Table, Value};
+
+use super::brokers::{REMOVE, SECTION};
+
+/// First line of a push that replaces everything pushed before. Any other push keeps the keys that it does not name.
+pub const REPLACES_ALL: &str = "# In the place of all that was pushed before.\n";
+
+/// Marks pushed settings whose `[[brokers]]` tables are merged with those of the member's own file. Without it they hide
+/// all of those, which is what files of earlier releases mean.
+const MERGES_BROKERS: &str =
+    "# These [[brokers]] tables are merged by name with those of the member's own file.";
+
+/// Whether the `[[brokers]]` tables of these pushed settings are merged with those of the member's own file.
+pub(super) fn merges_brokers(settings: &str) -> bool {
+    settings.lines().any(|line| line == MERGES_BROKERS)
+}
+
+/// Returns the pushed settings after one more push. Invalid TOML is returned unchanged, for the loader to report.
+pub(crate) fn merge(before: &str, push: &str) -> String {
+    let Ok(new) = push.parse::<Table>() else { return push.to_owned() };
+    let before = if push.starts_with(REPLACES_ALL) { "" } else { before };
+    let mut all = before.parse::<Table>().unwrap_or_default();
+    if all.is_empty() && !new.contains_key(SECTION) {
+        // Nothing to merge, so the administrator's comments can stay.
+        return push.to_owned();
+    }
+    let mut hides_own = all.contains_key(SECTION) && !merges_brokers(before);
+    for (section, entries) in new {
+        let entries = match (all.remove(&section), entries) {
+            (Some(Value::Table(mut before)), Value::Table(entries)) => {
+                before.extend(entries);
+                Value::Table(before)
+            }
+            // `brokers = []` stops all of them, also those of the member's own file.
+            (_, Value::Array(tables)) if section == SECTION && tables.is_empty() => {
+                hides_own = true;
+                Value::Array(tables)
+            }
+            (Some(Value::Array(before)), Value::Array(tables)) if section == SECTION => {
+                Value::Array(merge_by_name(before, tables))
+            }
+            (_, entries) => entries,
+        };
+        all.insert(section, entries);
+    }
+    if hides_own && let Some(Value::Array(tables)) = all.get_mut(SECTION) {
+        // No table of the member's own file is left for a removal to hide.
+        tables.retain(|table| table.get(REMOVE) != Some(&Value::Boolean(true)));
+    }
+    let Ok(text) = toml::to_string(&all) else { return push.to_owned() };
+    if all.contains_key(SECTION) && !hides_own { format!("{MERGES_BROKERS}\n{text}") } else { text }
+}
+
+/// Replaces tables in place, so that pushing the same table again changes nothing, and appends the new ones.
+fn merge_by_name(before: Vec<Value>, mut new: Vec<Value>) -> Vec<Value> {
+    let replace = |old: Value| {
+        let same_name = new.iter().position(|table| table.get("name") == old.get("name"));
+        same_name.map_or(old, |index| new.remove(index))
+    };
+    let mut tables: Vec<_> = before.into_iter().map(replace).collect();
+    tables.append(&mut new);
+    tables
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{ConfigSource, InvalidConfig};
+
+    fn folder(name: &str, model: &str) -> String {
+        format!(
+            "[[brokers]]\nname = \"{name}\"\nkind = \"folder\"\nurl = \"/srv/{name}\"\nmodel = \"{model}\"\n"
+        )
+    }
+
+    fn removal(name: &str) -> String {
+        format!("[[brokers]]\nname = \"{name}\"\nremove = true\n")
+    }
+
+    /// Lists the brokers, as `name:model`, of a member with this file and these stored settings after some pushes.
+    fn brokers(own: &str, stored: &str, pushes: &[&str]) -> Result<String, InvalidConfig> {
+        let home = tempfile::tempdir().unwrap();
+        let file = home.path().join("own.toml");
+        std::fs::write(&file, own).unwrap();
+        let pushed = pushes.iter().fold(stored.to_owned(), |before, push| merge(&before, push));
+        let loaded = ConfigSource { file: Some(file), flags: Vec::new() }.load_with(pushed.as_bytes())?;
+        let names = loaded.config.brokers.iter().map(|broker| format!("{}:{}", broker.name, broker.model));
+        Ok(names.collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn pushed_brokers_are_merged_by_name() {
+        let own = folder("a", "add") + &folder("b", "add");
+        let pushes =
+            [&folder("c", "add"), "[log]\nlevel = \"warn\"", &folder("a", "new"), &folder("c", "new")];
+        assert_eq!(brokers(&own, "", &pushes).unwrap(), "a:new b:add c:new");
+        let replacement = format!("{REPLACES_ALL}{}", folder("d", "add"));
+        assert_eq!(brokers(&own, "", &[pushes[0], &replacement]).unwrap(), "a:add b:add d:add");
+    }
+
+    #[test]
+    fn a_removal_stops_one_broker_and_an_empty_list_stops_all() {
+        let (own, pushed) = (folder("a", "add"), folder("b", "add"));
+        assert_eq!(brokers(&own, "", &[&pushed, &removal("a")]).unwrap(), "b:add");
+        assert_eq!(brokers(&own, "", &[&pushed, &removal("b")]).unwrap(), "a:add");
+        assert_eq!(brokers(&own, "", &[&removal("a"), &folder("a", "new")]).unwrap(), "a:new");
+        assert_eq!(brokers(&own, "", &[&pushed, "brokers = []"]).unwrap(), "");
+        assert_eq!(brokers(&own, "", &["brokers = []", &pushed]).unwrap(), "b:add");
+    }
+
+    #[test]
+    fn brokers_stored_by_an_earlier_release_still_hide_those_of_the_own_file() {
+        let (own, stored) = (folder("a", "add"), folder("b", "add"));
+        assert_eq!(brokers(&own, &stored, &[]).unwrap(), "b:add");
+        assert_eq!(brokers(&own, &stored, &[&folder("c", "add")]).unwrap(), "b:add c:add");
+        assert_eq!(brokers(&own, &stored, &[&removal("b")]).unwrap(), "");
+        assert_eq!(brokers(&own, &stored, &[REPLACES_ALL]).unwrap(), "a:add");
+    }
+
+    #[test]
+    fn conflicting_tables_and_invalid_removals_are_rejected() {
+        let own = folder("a", "add");
+        let same_folder = folder("b", "add").replace("/srv/b", "/srv/a");
+        let too_many: String = (0..64).map(|number| folder(&format!("n{number}"), "add")).collect();
+        for push in [
+            same_folder.clone(),
+            too_many,
+            removal("a") + "model = \"add\"\n",
+            removal("a").replace("true", "false"),
+            removal("a") + &own,
+            "[[brokers]]\nremove = true\n".to_owned(),
+        ] {
+            assert!(brokers(&own, "", &[&push]).is_err(), "{push}");
+        }
+        assert_eq!(brokers(&own, "", &[&(same_folder + &removal("a"))]).unwrap(), "b:add", "a rename");
+        assert!(brokers(&removal("a"), "", &[]).is_err(), "the own file has nothing to remove");
+    }
+}
