@@ -1,7 +1,7 @@
 # `just check` is what continuous integration runs.
 
 # Everything that must hold before a commit to main.
-check: fmt deny
+check: fmt deny alerts
     cargo test --workspace --no-run --quiet
     target/debug/lineside runtime install
     # By itself: models yield to all else that computes, and some stories count what nodes get done.
@@ -20,6 +20,10 @@ lint:
 # Licences, bans and sources of every dependency.
 deny:
     cargo deny --workspace check bans licenses sources
+
+# The alert rules, against series that they must and must not fire on. Needs promtool (Debian: prometheus).
+alerts:
+    promtool test rules config/alerts.test.yml
 
 # All tests that need no extra system package.
 test:

@@ -2,6 +2,25 @@
 groups:
   - name: lineside
     rules:
+      # A dead gateway exports nothing, so no other rule notices it. Its job is found by name, or by what it exported lately.
+      - alert: LinesideGatewayDown
+        expr: |
+          up{job=~".*lineside.*"} == 0
+            or (up == 0 and on (job, instance) last_over_time(lineside_models_ready[1d]))
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "The gateway at {{ $labels.instance }} does not respond"
+          description: "Look there: systemctl status lineside"
+
+      - alert: LinesideMetricsAbsent
+        expr: absent(lineside_models_ready)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No gateway reports metrics"
+          description: "All gateways are down, or Prometheus scrapes none."
+
       - alert: LinesideMachineDown
         expr: max by (node, name) (lineside_node_up) == 0
         for: 10s
@@ -9,6 +28,70 @@ groups:
         annotations:
           summary: "{{ $labels.name }} is down"
           description: "Is it switched on, and in the network? Then look there: systemctl status lineside"
+
+      # Also a member that runs no models, which has no lineside_node_up.
+      - alert: LinesideMembersDown
+        expr: max(lineside_members{state="down"}) > 0
+        for: 10s
+        labels: { severity: warning }
+        annotations:
+          summary: "Members that are down: {{ $value }}"
+          description: "Which ones: lineside members"
+
+      - alert: LinesideModelsMissing
+        expr: max(lineside_models_expected - lineside_models_ready) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Model versions that no node serves: {{ $value }}"
+          description: "Which ones, and why: lineside status"
+
+      - alert: LinesideUpdateRejectsRequests
+        expr: max by (model) (lineside_diagnostics{severity="problem", about="requests"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Most requests for {{ $labels.model }} are rejected since its update"
+          description: "Details and remedy: lineside status"
+
+      - alert: LinesideVersionsDiffer
+        expr: max by (model) (lineside_diagnostics{severity="problem", about="versions"}) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "Nodes serve different versions or contents of {{ $labels.model }}"
+          description: "Which ones: lineside status"
+
+      - alert: LinesideRequestsRejected
+        expr: max by (model) (lineside_diagnostics{severity="warning", about="requests"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Most requests for {{ $labels.model }} are rejected"
+          description: "The web UI of each gateway lists the last errors under Requests."
+
+      - alert: LinesideJobsWaitForModel
+        expr: max by (model) (lineside_diagnostics{about="waiting_jobs"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Jobs wait for {{ $labels.model }}, which no node serves"
+          description: "Bring the model back, or cancel them: lineside jobs"
+
+      - alert: LinesideWebhookFails
+        expr: max(lineside_diagnostics{about="webhooks"}) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A webhook keeps failing"
+          description: "Which receiver, and why: lineside status"
+
+      # Every problem of `lineside status`, also one that has no rule of its own.
+      - alert: LinesideDegraded
+        expr: max(lineside_degraded) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster is degraded"
+          description: "Why: lineside status"
 
       - alert: LinesideModelFails
         expr: |

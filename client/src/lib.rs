@@ -70,6 +70,7 @@ mod budget;
 mod call;
 mod candidate;
 mod client;
+mod diagnosis;
 mod element;
 mod enrol;
 mod failover;
@@ -94,6 +95,9 @@ pub use budget::{Budget, TryCounts, Why};
 pub use call::{CallError, InferCall, InferReply};
 pub use candidate::{Candidate, Served, Serves, Wanted};
 pub use client::{Client, ConnectError, IntoToken, Join, JoinFailure};
+pub use diagnosis::{
+    CLOCK_APART_MAX, ClusterDiagnostic, IntendedReasons, agreed, is_apart, label, name_list, subject,
+};
 pub use element::Element;
 pub use enrol::{EnrolFailure, TokenFate, Tried, TryError, enrol};
 pub use identity::{ClientIdentity, IntoIdentity};

@@ -35,6 +35,7 @@ const en = {
   cordoned: "takes no new work",
   ejected: "gets no calls",
   failing: "fails",
+  attention: "needs attention",
   serves: "serves",
   loading: "is loading",
   unloaded: "unloaded",
@@ -70,6 +71,11 @@ const en = {
   /** @param {string} name @param {string} share */
   modelFails: (name, share) => `${name} fails: ${share} of its requests in the last minute`,
   modelFailsWhy: "The last errors are under Requests.",
+  /** @param {string} name */
+  modelRejects: (name) => `Requests for ${name} are rejected`,
+  /** @param {string} name */
+  versionsDiffer: (name) => `Machines serve ${name} differently`,
+  degraded: "The cluster is degraded",
   noModels: "No models yet",
   noModelsWhy: "Copy one to a machine; it serves within seconds:",
   noNode: "No machine runs models",

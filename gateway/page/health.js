@@ -2,8 +2,9 @@
 
 /**
  * @typedef {"good" | "warn" | "bad" | "idle"} Level
- * @typedef {{level: Level, what: string, why?: string, command?: string, at?: string, short?: string}} Finding
+ * @typedef {{level: Level, what: string, why?: string, command?: string, at?: string, short?: string, covers?: string}} Finding
  * `short` is what is read aloud, where the rest changes all the time.
+ * `covers` names the diagnostic of the gateway that a finding says in the reader's language.
  */
 
 /** A certificate that ends sooner than this was not renewed in time: renewal is due at half of its life. */
@@ -21,6 +22,18 @@ const CLOCK_MS = 5_000;
 /** Reasons for which a model was unloaded on purpose begin so. */
 const BY_ORDER = /^(unloaded on request|not loaded: this node loads models on request only)/;
 
+/** Subjects of warnings about intended states: the views of machines and models show them, and nobody has to act. */
+const INTENDED = ["cordon", "unloaded", "sharing", "isolation"];
+
+/** Subjects of problems that usually pass within seconds. */
+const PASSING = ["loading", "trust"];
+
+/** @param {import("./live.js").Diagnostic} diagnostic @returns {Level} */
+const levelOf = ({ severity, about }) => (severity === "problem" && !PASSING.includes(about) ? "bad" : "warn");
+
+/** @param {import("./live.js").Diagnostic} diagnostic */
+const needsAttention = ({ severity, about }) => severity === "problem" || !INTENDED.includes(about);
+
 /** @param {import("./live.js").Row} row */
 export const isPresent = (row) => row.state === "alive" || row.state === "suspect";
 
@@ -35,17 +48,23 @@ export function machineState(row) {
   if (member?.cordoned) return { level: "idle", word: "cordoned" };
   if (ejected) return { level: "warn", word: "ejected" };
   if (member?.problems && Object.keys(member.problems).length > 0) return { level: "warn", word: "failing" };
+  // One about a model marks that model instead.
+  if (member?.diagnostics?.some((one) => !one.model)) return { level: "warn", word: "attention" };
   return { level: "good", word: "works" };
 }
 
 /**
  * How a model is, by its best version.
  * @param {import("./live.js").Model[]} versions @param {import("./live.js").Activity} [activity]
+ * @param {import("./live.js").Diagnostic[]} [diagnostics]
  * @returns {{level: Level, word: string, reason?: string}}
  */
-export function modelState(versions, activity) {
+export function modelState(versions, activity, diagnostics = []) {
   if (versions.some(serves)) {
-    return isFailing(activity) ? { level: "bad", word: "failing" } : { level: "good", word: "serves" };
+    if (isFailing(activity)) return { level: "bad", word: "failing" };
+    const own = diagnostics.filter((one) => one.model === versions[0].name && needsAttention(one));
+    const worst = own.find((one) => levelOf(one) === "bad") ?? own.find((one) => !PASSING.includes(one.about));
+    return worst ? { level: levelOf(worst), word: "attention", reason: worst.message } : { level: "good", word: "serves" };
   }
   const loading = versions.some((model) => model.state === "LOADING");
   if (loading) return { level: "idle", word: "loading" };
@@ -84,39 +103,52 @@ export function findings(news, { t, time, until, share }, now) {
     const since = time(news.membersAt - row.seen_ms_ago);
     const { word } = machineState(row);
     if (word === "down") {
-      found.push({ level: "bad", what: t.memberDown(name, since), why: t.memberDownWhy, command: "systemctl status lineside", at: name });
+      found.push({ level: "bad", what: t.memberDown(name, since), why: t.memberDownWhy, command: "systemctl status lineside", at: name, covers: `machine/${name}` });
     } else if (word === "noAnswer") {
-      found.push({ level: "warn", what: t.memberSilent(name, since), why: t.memberSilentWhy, at: name });
+      found.push({ level: "warn", what: t.memberSilent(name, since), why: t.memberSilentWhy, at: name, covers: `machine/${name}` });
     } else if (word === "ejected") {
       found.push({ level: "warn", what: t.memberEjected(name), why: t.memberEjectedWhy, at: name });
     }
     if (!isPresent(row) || !member) continue;
-    for (const problem of Object.values(member.problems ?? {})) {
-      found.push({ level: "warn", what: t.memberTrouble(name), why: problem, command: "lineside status", at: name });
-    }
     const ends = member.certificate_expires * 1000;
     if (ends > 0 && ends - now < CERTIFICATE_SOON_MS) {
-      found.push({ level: "warn", what: t.certificateEnds(name, until(ends)), why: t.certificateWhy, command: "lineside status", at: name });
+      found.push({ level: "warn", what: t.certificateEnds(name, until(ends)), why: t.certificateWhy, command: "lineside status", at: name, covers: `certificate/${name}` });
     }
     if (Math.abs(row.clock_ahead_ms ?? 0) > CLOCK_MS) {
-      found.push({ level: "warn", what: t.memberTrouble(name), why: t.clockOff(`${Math.round((row.clock_ahead_ms ?? 0) / 1000)} s`), command: "timedatectl", at: name });
+      found.push({ level: "warn", what: t.memberTrouble(name), why: t.clockOff(`${Math.round((row.clock_ahead_ms ?? 0) / 1000)} s`), command: "timedatectl", at: name, covers: `clock/${name}` });
     }
   }
   for (const [name, versions] of byName(news.models)) {
     const activity = news.activity[name];
     const { word, reason } = modelState(versions, activity);
     if (word === "notServed") {
-      found.push({ level: "bad", what: t.modelMissing(name), why: reason, command: `lineside models ${quoted(name)}` });
+      found.push({ level: "bad", what: t.modelMissing(name), why: reason, command: `lineside models ${quoted(name)}`, covers: `unserved/${name}` });
     } else if (word === "failing" && activity) {
       const part = share(activity.failed_now / activity.calls_now);
       found.push({ level: "bad", what: t.modelFails(name, part), why: t.modelFailsWhy, short: `${name}: ${t.failing}` });
     }
   }
   if (news.members && !rows.some((row) => isPresent(row) && row.role === "node")) {
-    found.push({ level: "bad", what: t.noNode, command: "lineside status" });
+    found.push({ level: "bad", what: t.noNode, command: "lineside status", covers: "nodes/" });
+  }
+  // All that `lineside status` lists, whatever its subject: a degraded cluster never looks healthy here.
+  const covered = new Set(found.map((finding) => finding.covers));
+  for (const diagnostic of news.diagnostics.filter(needsAttention)) {
+    const { about, member, model, message } = diagnostic;
+    if (covered.has(`${about}/${member ?? model ?? ""}`)) continue;
+    found.push({ level: levelOf(diagnostic), what: heading(diagnostic, t), why: message, at: member });
   }
   // Sorting keeps the order of what is as bad.
   return found.sort((a, b) => Number(b.level === "bad") - Number(a.level === "bad"));
+}
+
+/** @param {import("./live.js").Diagnostic} diagnostic @param {import("./en.js").Texts} t */
+function heading({ about, member, model }, t) {
+  if (model && about === "requests") return t.modelRejects(model);
+  if (model && about === "versions") return t.versionsDiffer(model);
+  if (model && about === "loading") return `${model}: ${t.loading}`;
+  const name = model ?? member;
+  return name ? t.memberTrouble(name) : t.degraded;
 }
 
 /** A text as a shell takes it. @param {string} text */

@@ -6,7 +6,7 @@
  *   double?: string, member?: Member}} Row
  * @typedef {{name: string, software: string, http?: string, gateway?: boolean, draining?: boolean, cordoned?: boolean,
  *   weight?: number, load: {running: number, queued: number, slots: number}, models: Model[], authority?: boolean,
- *   certificate_expires: number, problems?: Record<string, string>}} Member
+ *   certificate_expires: number, problems?: Record<string, string>, diagnostics?: Diagnostic[]}} Member
  * @typedef {{name: string, datatype: string, shape: number[]}} Tensor
  * @typedef {{name: string, version: string, state: string, reason?: string, inputs: Tensor[], outputs: Tensor[],
  *   slots: number, tasks?: string[], engine?: any}} Model
@@ -16,8 +16,9 @@
  *   queue_us: number, run_us: number, total_us: number, status: number, code?: string, message?: string,
  *   kept?: boolean}} Request
  * @typedef {{cluster: string, answered_by: string, members: Row[]}} Members
+ * @typedef {{severity: string, about: string, member?: string, model?: string, message: string}} Diagnostic
  * @typedef {{at: number, membersAt: number, may: string[], members: Members | null, models: Model[],
- *   activity: Record<string, Activity>, requests: number, jobs: number}} News
+ *   activity: Record<string, Activity>, diagnostics: Diagnostic[], requests: number, jobs: number}} News
  */
 
 /** An answer that says why there is none. */
@@ -51,7 +52,7 @@ export const news = nothingYet();
 /** @returns {News} */
 function nothingYet() {
   // Without a prototype: a model may have the name of what every other object has, such as `constructor`.
-  return { at: 0, membersAt: 0, may: [], members: null, models: [], activity: Object.create(null), requests: 0, jobs: 0 };
+  return { at: 0, membersAt: 0, may: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0 };
 }
 
 /** How the connection is. */

@@ -50,7 +50,7 @@ function find(event) {
 
 /** @param {string} name @param {import("./live.js").Model[]} versions @param {boolean} isCurrent */
 function entry(name, versions, isCurrent) {
-  const { level, word } = modelState(versions, news.activity[name]);
+  const { level, word } = modelState(versions, news.activity[name], news.diagnostics);
   const label = /** @type {Record<string, any>} */ (t)[word];
   return h(
     "li",
@@ -79,7 +79,7 @@ async function look(name, versions) {
 
 /** @param {string} name @param {import("./live.js").Model[]} versions */
 function details(name, versions) {
-  const { level, word, reason } = modelState(versions, news.activity[name]);
+  const { level, word, reason } = modelState(versions, news.activity[name], news.diagnostics);
   const { info, error, done } = shown;
   const engine = info?.engine;
   const isServed = versions.some(serves);

@@ -66,7 +66,7 @@ function told({ what, why, command: mends }, heading) {
 function byTrouble(/** @type {[string, import("./live.js").Model[]]} */ a, /** @type {[string, import("./live.js").Model[]]} */ b) {
   const order = { bad: 0, warn: 1, good: 2, idle: 3 };
   /** @param {[string, import("./live.js").Model[]]} entry */
-  const rank = ([name, versions]) => order[modelState(versions, news.activity[name]).level];
+  const rank = ([name, versions]) => order[modelState(versions, news.activity[name], news.diagnostics).level];
   return rank(a) - rank(b) || a[0].localeCompare(b[0]);
 }
 
@@ -78,15 +78,15 @@ function columns(fields) {
 /** @param {[string, import("./live.js").Model[]]} model */
 function field([name, versions]) {
   const activity = news.activity[name];
-  const { level, word } = modelState(versions, activity);
+  const { level, word } = modelState(versions, activity, news.diagnostics);
   const isUsed = activity && activity.calls_now > 0;
   const state = /** @type {Record<string, any>} */ (t)[word];
   return h(
     "a",
-    { key: name, class: `field ${level}${isUsed || level === "bad" ? "" : " calm"}`, href: `#models/${encodeURIComponent(name)}` },
+    { key: name, class: `field ${level}${isUsed || level === "bad" || level === "warn" ? "" : " calm"}`, href: `#models/${encodeURIComponent(name)}` },
     h("span", { class: "name" }, shape(level), h("strong", null, name)),
     isUsed && word !== "notServed"
-      ? h("span", { class: "rate" }, h("b", null, often(activity)[0]), " ", often(activity)[1], word === "failing" && ` · ${state}`)
+      ? h("span", { class: "rate" }, h("b", null, often(activity)[0]), " ", often(activity)[1], ["failing", "attention"].includes(word) && ` · ${state}`)
       : h("span", { class: "rate word" }, versions.some(serves) && level === "good" ? t.idle : state),
     activity && h("span", { class: "figures" }, ...figures(activity)),
     activity && bars(t.chart(name, Math.max(...activity.calls)), activity.calls, activity.failed),

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use lineside_client::{CallError, InferCall, InferReply, Panic, TextCall, TextStream, TryCounts};
+use lineside_client::{
+    CallError, ClusterDiagnostic, InferCall, InferReply, IntendedReasons, Panic, Roster, TextCall,
+    TextStream, TryCounts,
+};
 use lineside_wire::{
     ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Fault, FaultCode, JobsAnswer, JobsRequest,
     MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, NodeId, Role, StatisticsParams,
@@ -48,6 +51,12 @@ pub trait Cluster: Send + Sync + 'static {
 
     /// The cluster in numbers.
     fn status(&self) -> ClusterStatus;
+
+    /// Returns the problems and warnings that `lineside status` lists for these members. `now` is in seconds since 1970.
+    fn diagnostics(&self, members: MembersResult, now: u64) -> Vec<ClusterDiagnostic> {
+        let intended = IntendedReasons { is_by_order: |_| false, is_by_removal: |_| false };
+        Roster::new(members).diagnostics(intended, now)
+    }
 
     /// Whether new work can be taken.
     ///

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
 use hyper::body::{Body as _, Incoming};
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
@@ -16,7 +16,7 @@ use crate::{
     body::{self, OutBody},
     codec,
     conn_guard::ConnGuard,
-    errors::Refusal,
+    errors::{Refusal, shown_name},
     explain, grpc, head,
     health::{self, ProbeQuery},
     infer, jobs,
@@ -55,7 +55,7 @@ pub(crate) struct RequestState<'a> {
     works: bool,
     /// Its part of its caller's trace.
     span: Option<RequestSpan>,
-    /// The model that its body names.
+    /// The model that its path or its body names.
     pub(crate) model: OnceLock<String>,
     /// What is left of the limits that the request was charged to.
     left: Allowances,
@@ -129,7 +129,12 @@ impl Gateway {
         // By JSON-RPC come calls, too, for which nobody works.
         let is_work = state.works && outcome.as_ref().map_or(true, |answer| answer.node.is_some());
         if is_work {
-            self.shared.note(outcome.is_ok(), state.span.as_ref(), || state.record(&path, &outcome));
+            if let Some(model) = state.model.get() {
+                let status = outcome.as_ref().map_or_else(|refusal| refusal.status, |answer| answer.status);
+                let exists = || self.cluster.models().iter().any(|known| known.name.as_str() == model);
+                self.shared.metrics.responded(model, state.route, status.as_u16(), exists);
+            }
+            self.shared.note(outcome.is_ok(), state.span.as_ref(), || state.record(&outcome));
         }
         state.finish(outcome)
     }
@@ -148,6 +153,9 @@ impl Gateway {
         state.route = operation.label;
         state.works = operation.works;
         if operation.works {
+            if let Some(model) = route.model() {
+                state.model = OnceLock::from(shown_name(model));
+            }
             let mut traceparent = head::traceparent(&head.headers);
             state.span = self.shared.trace_request(&mut traceparent);
             if state.span.is_some() {
@@ -238,12 +246,13 @@ impl Gateway {
         match operation.endpoint {
             Endpoint::Metrics => {
                 let members = self.cluster.members();
+                let diagnostics = self.cluster.diagnostics(members.clone(), self.shared.now_ms() / 1000);
                 let models = self.cluster.models();
                 let web = self.shared.tls.as_ref().map(|tls| tls.left(self.shared.clock.now()));
                 let tries = (self.cluster.tries(), self.cluster.panic());
                 let own = (self.cluster.membership(), self.cluster.trust());
                 let jobs = self.shared.jobs().map(|jobs| (jobs.brokers(), jobs.engine())).unwrap_or_default();
-                let text = self.shared.metrics.text(members, &models, tries, own, web, jobs);
+                let text = self.shared.metrics.text((members, diagnostics), &models, tries, own, web, jobs);
                 if metrics::wants_plain(&head.headers) {
                     Answer::text(StatusCode::OK, metrics::PLAIN, metrics::plain(&text))
                 } else {
@@ -274,12 +283,11 @@ impl Gateway {
 
 impl RequestState<'_> {
     /// What became of it, for those who look for it later.
-    fn record(&self, path: &str, outcome: &Result<Answer, Refusal>) -> Record {
-        let of_path = || Route::find(&Method::POST, path).ok()?.model().map(str::to_owned);
+    fn record(&self, outcome: &Result<Answer, Refusal>) -> Record {
         let flight = outcome.as_ref().map_or_else(Refusal::flight, |answer| answer.flight);
         let ended = outcome.as_ref().map_or_else(Ended::from, |answer| Ended::well(answer.status));
         let id = self.id.to_str().unwrap_or_default().to_owned();
-        let model = self.model.get().cloned().or_else(of_path);
+        let model = self.model.get().cloned();
         Record::new(self.shared, (id, self.route, self.arrived), model, flight, &ended)
     }
 

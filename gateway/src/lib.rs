@@ -88,6 +88,7 @@ pub use config::{GatewayConfig, KeysMode, ModelControl, Tls};
 pub use errors::status;
 pub use health::Check;
 pub use jobs::{Jobs, JobsConfig};
+pub use metrics::RequestCounts;
 pub use proxies::{InvalidNetwork, Network};
 pub use quic::GatewayRpc;
 pub use server::{GatewayError, GatewayServer};

@@ -6,11 +6,13 @@
 
 mod brokers;
 mod cluster;
+mod diagnostics;
 mod http;
 mod inferences;
 mod membership;
 mod plain;
 mod refused;
+mod requests;
 mod tries;
 mod trust;
 
@@ -20,9 +22,9 @@ use std::{
 };
 
 use lineside_brokers::BrokerStatus;
-use lineside_client::{Panic, TryCounts};
+use lineside_client::{ClusterDiagnostic, Panic, TryCounts};
 use lineside_jobs::EngineStatus;
-use lineside_wire::{MembersResult, ModelInfo, ModelName};
+use lineside_wire::{MembersResult, ModelInfo, ModelName, ModelState, ModelVersion};
 use prometheus_client::{
     encoding::text,
     metrics::{
@@ -35,6 +37,7 @@ use prometheus_client::{
 pub(crate) use inferences::{Outcome, Pending, STEPS, Totals, longest};
 pub(crate) use plain::{CONTENT_TYPE as PLAIN, plain, wants_plain};
 pub(crate) use refused::Reason;
+pub use requests::RequestCounts;
 
 use crate::{
     MembershipReport, TrustReport,
@@ -52,6 +55,7 @@ pub(crate) struct Metrics {
     registry: Registry,
     http: Arc<http::Requests>,
     inferences: Arc<inferences::Inferences>,
+    requests: Arc<requests::ModelRequests>,
     pub(crate) in_flight: Gauge<i64, AtomicI64>,
     pub(crate) connections: Gauge<i64, AtomicI64>,
     attempts: Counter,
@@ -77,6 +81,7 @@ impl Default for Metrics {
         let mut registry = Registry::default();
         let http = Arc::<http::Requests>::default();
         let inferences = Arc::<inferences::Inferences>::default();
+        let requests = Arc::<requests::ModelRequests>::default();
         let in_flight = Gauge::default();
         let connections = Gauge::default();
         let refused = Arc::<refused::Refused>::default();
@@ -86,6 +91,7 @@ impl Default for Metrics {
         let r = &mut registry;
         r.register_collector(Box::new(Arc::clone(&http)));
         r.register_collector(Box::new(Arc::clone(&inferences)));
+        r.register_collector(Box::new(Arc::clone(&requests)));
         r.register("lineside_http_in_flight", "Requests being worked on", in_flight.clone());
         r.register("lineside_http_connections", "Open connections", connections.clone());
         r.register("lineside_infer_attempts", "Tries that inferences took", attempts.clone());
@@ -106,6 +112,7 @@ impl Default for Metrics {
             registry,
             http,
             inferences,
+            requests,
             in_flight,
             connections,
             attempts,
@@ -160,9 +167,26 @@ impl Metrics {
         self.failovers.inc_by(attempts.saturating_sub(1));
     }
 
+    /// Counts the response to a request for a model, under the name that the client sent. `exists` says whether the cluster
+    /// has that model.
+    pub(crate) fn responded(
+        &self,
+        model: &str,
+        route: &'static str,
+        status: u16,
+        exists: impl FnOnce() -> bool,
+    ) {
+        self.requests.count(model, route, status, exists);
+    }
+
+    /// Returns the requests of each model by route.
+    pub(crate) fn request_counts(&self) -> Vec<(ModelName, Vec<RequestCounts>)> {
+        self.requests.counts()
+    }
+
     /// Counts what a model said of a part.
-    pub(crate) fn judged(&self, model: &ModelName, verdict: &str) {
-        self.inferences.judge(model, verdict);
+    pub(crate) fn judged(&self, model: &ModelName, version: ModelVersion, verdict: &str) {
+        self.inferences.judge(model, version, verdict);
     }
 
     /// What each model has done so far.
@@ -174,7 +198,7 @@ impl Metrics {
     /// none where there is no HTTPS, and zero where there is no certificate for it yet.
     pub(crate) fn text(
         &self,
-        members: MembersResult,
+        (members, diagnostics): (MembersResult, Vec<ClusterDiagnostic>),
         models: &[ModelInfo],
         (tries, panic): (Option<TryCounts>, Option<Panic>),
         (membership, trust): (Option<MembershipReport>, Option<TrustReport>),
@@ -210,7 +234,9 @@ impl Metrics {
         if let Some(trust) = trust {
             now.register_collector(Box::new(trust::Snapshot(trust)));
         }
-        now.register_collector(Box::new(cluster::Snapshot::new(members, models)));
+        let models_ready = models.iter().filter(|model| model.state == ModelState::Ready).count();
+        now.register_collector(Box::new(diagnostics::Snapshot { diagnostics, models_ready }));
+        now.register_collector(Box::new(cluster::Snapshot::new(members, models_ready)));
         let mut out = String::new();
         let written = text::encode_registry(&mut out, &self.registry)
             .and_then(|()| text::encode_registry(&mut out, &now))
@@ -218,6 +244,14 @@ impl Metrics {
         written.expect("a string takes any text");
         out
     }
+}
+
+/// Makes a label value of a text from a model's settings or from another member. The encoder escapes nothing.
+fn label_value(text: &str) -> String {
+    /// Longest label value, in characters.
+    const CHARS_MAX: usize = 64;
+    let plain = |c: char| if c.is_control() || matches!(c, '"' | '\\') { '_' } else { c };
+    text.chars().take(CHARS_MAX).map(plain).collect()
 }
 
 #[cfg(test)]
@@ -263,7 +297,7 @@ mod tests {
             unwanted: 0,
         };
         metrics.text(
-            members,
+            (members, vec![ClusterDiagnostic::problem("unserved", "no node serves it".to_owned())]),
             &[],
             (Some(tries), Some(Panic { is_on: true, leases: 4 })),
             (Some(membership), Some(trust)),
@@ -280,6 +314,8 @@ mod tests {
         metrics.answered("infer", 200, Duration::from_secs(100));
         metrics.answered("infer", 299, Duration::ZERO);
         metrics.inferred(Some(&add), Outcome::Answered(&report(), Duration::from_millis(2)));
+        metrics.judged(&add, ModelVersion(2), "N\"OK");
+        metrics.responded("add", "predict", 400, || true);
         let _waits = metrics.pending(&add);
         drop(metrics.pending(&add));
         let _unheard_of = metrics.pending(&"subtract".parse().expect("a name"));
@@ -300,6 +336,11 @@ mod tests {
             "lineside_infer_queue_seconds_total{model=\"add\"} 0.00025",
             "lineside_infer_run_seconds_total{model=\"add\"} 0.0015",
             "lineside_infer_batch_rows_total{model=\"add\"} 8",
+            "lineside_verdicts_total{model=\"add\",version=\"2\",verdict=\"N_OK\"} 1",
+            "lineside_model_requests_total{model=\"add\",route=\"predict\",result=\"rejected\"} 1",
+            "lineside_degraded 1",
+            "lineside_models_expected 1",
+            "lineside_diagnostics{severity=\"problem\",about=\"unserved\",model=\"\"} 1",
             "lineside_infer_attempts_total 3",
             "lineside_failovers_total 2",
             "lineside_members{state=\"suspect\"} 0",
@@ -331,6 +372,17 @@ mod tests {
             assert!(text.lines().any(|there| there == line), "no {line} in\n{text}");
         }
         assert!(text.ends_with("# EOF\n"));
+    }
+
+    #[test]
+    fn verdicts_of_the_oldest_versions_make_room_for_new_ones() {
+        let metrics = Metrics::default();
+        let add: ModelName = "add".parse().expect("a name");
+        metrics.inferred(Some(&add), Outcome::Answered(&report(), Duration::ZERO));
+        (1..=100).for_each(|version| metrics.judged(&add, ModelVersion(version), "OK"));
+        let text = text(&metrics);
+        assert_eq!(text.matches("lineside_verdicts_total{").count(), inferences::VERDICT_SERIES_MAX);
+        assert!(text.contains("version=\"100\""));
     }
 
     #[test]

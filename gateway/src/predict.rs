@@ -75,7 +75,7 @@ pub(crate) async fn answer(ctx: &mut RequestContext<'_, '_>, target: &Target<'_>
         Err(fault) => return Err(done.refused(fault)),
     };
     if let Some(word) = &prediction.verdict {
-        ctx.shared().metrics.judged(&done.model, word);
+        ctx.shared().metrics.judged(&done.model, done.version, word);
     }
     if let Some(image) = kept {
         let id = ctx.state.id.to_str().unwrap_or_default().to_owned();

@@ -2,12 +2,13 @@
 //! over QUIC. They are among the last requests and in traces like all others.
 
 use http::StatusCode;
-use lineside_wire::Fault;
+use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
 
 use crate::{
     errors::{self, Refusal, shown_name},
     explain::Flight,
+    metrics::CLIENT_GONE,
     page::recent::Record,
     shared::Shared,
     trace::RequestSpan,
@@ -68,8 +69,19 @@ impl LoggedRequest {
         traceparent
     }
 
+    /// Counts the response for its model.
+    pub(crate) fn count(&self, shared: &Shared, ended: &Ended<'_>) {
+        // A request that its client cancelled says nothing about the model.
+        let is_cancelled = ended.status == CLIENT_GONE || ended.code == Some(FaultCode::Cancelled.name());
+        let Some(model) = self.model.as_deref().filter(|_| !is_cancelled) else { return };
+        // Only a model that exists is routed to a node.
+        let exists = || ended.status < 400 || self.flight.is_some_and(|flight| flight.node.is_some());
+        shared.metrics.responded(model, self.route, ended.status, exists);
+    }
+
     /// It is answered.
     pub(crate) fn end(self, shared: &Shared, ended: &Ended<'_>) {
+        self.count(shared, ended);
         let Self { id, route, arrived, model, flight, span } = self;
         shared.note(ended.status < 400, span.as_ref(), || {
             Record::new(shared, (id, route, arrived), model, flight, ended)

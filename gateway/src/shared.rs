@@ -14,7 +14,7 @@ use std::{
 use arc_swap::{ArcSwap, Guard};
 use lineside_certs::Clock;
 use lineside_client::{CallError, InferCall, InferReply};
-use lineside_wire::{ApiKey, Executed, Fault, FaultCode};
+use lineside_wire::{ApiKey, Executed, Fault, FaultCode, ModelName};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
     errors::{call_fault, known_so_far},
     generation::Conversations,
     limit::{Allowances, Client, ClientKey, Crowded, Limiter, Limits, Shares, TooSoon, machine_at},
-    metrics::{Metrics, Outcome},
+    metrics::{Metrics, Outcome, RequestCounts},
     page::{feed::Feed, recent::Recent},
     shared_memory::Regions,
     tls::WebTls,
@@ -151,6 +151,11 @@ impl Shared {
     /// The jobs that are taken here, if any are.
     pub fn jobs(&self) -> Option<&Arc<Jobs>> {
         self.jobs.get()
+    }
+
+    /// Returns the requests of each model by route, since the start.
+    pub fn request_counts(&self) -> Vec<(ModelName, Vec<RequestCounts>)> {
+        self.metrics.request_counts()
     }
 
     /// The settings that are in force now.

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { mkdirSync, readFileSync } from "node:fs";
+import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { after, test } from "node:test";
@@ -334,6 +334,30 @@ test("shutting a machine down asks first", async () => {
   await paint.getByRole("button", { name: "Shut down" }).click();
   await paint.getByRole("button", { name: "Shut paint down" }).click();
   await paint.getByText("has left").waitFor();
+});
+
+test("an update after which images are rejected shows, until it is taken back", async () => {
+  const wall = await open(cluster.http("press"));
+  const image = readFileSync(join(ROOT, "models/samples/surface-defects/ok-00.png"));
+  const inspect = async () => {
+    const response = await fetch(`${cluster.http("press")}/v2/models/surface-defects/predict`, { method: "POST", body: image });
+    await response.arrayBuffer();
+    return response.ok;
+  };
+  await until("an image is inspected", inspect);
+  const settings = join(cluster.home, "models/surface-defects/model.toml");
+  const before = readFileSync(settings, "utf8");
+  const heading = wall.getByRole("heading", { name: "Requests for surface-defects are rejected" });
+  try {
+    writeFileSync(settings, "");
+    await until("the rejections show", async () => !(await inspect()) && heading.isVisible());
+    await wall.locator(".verdict.bad").waitFor();
+    await shot(wall, "rejected");
+  } finally {
+    writeFileSync(settings, before);
+  }
+  await until("they are gone", async () => (await inspect()) && !(await heading.isVisible()));
+  await wall.close();
 });
 
 test("the dashboard and the alerts ask for metrics that there are", async () => {

@@ -1,17 +1,16 @@
 //! `lineside status`: in one look, whether the cluster is well. The exit code says it too.
 
 mod keys;
-mod trust;
 
 use std::{
     fmt::Write as _,
     net::SocketAddr,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use clap::Args;
-use lineside_client::{Roster, Standing};
-use lineside_wire::{ClusterStatus, MemberRow, MembersResult, ModelInfo, ModelState, Role};
+use lineside_client::{ClusterDiagnostic, IntendedReasons, Roster, Standing};
+use lineside_wire::{ClusterStatus, MemberRow, MembersResult};
 use serde::Serialize;
 
 use super::{
@@ -20,7 +19,13 @@ use super::{
 };
 use crate::{
     exit::{Exit, Outcome},
-    output::{self, Format, FormatArgs, ago, first},
+    output::{self, Format, FormatArgs},
+};
+
+/// The reasons for which a version does not serve on purpose.
+const INTENDED: IntendedReasons = IntendedReasons {
+    is_by_order: lineside_node::is_by_order,
+    is_by_removal: lineside_member::is_by_removal,
 };
 
 /// `lineside status`.
@@ -68,6 +73,8 @@ struct Status {
     problems: Vec<String>,
     /// What is no problem yet.
     notes: Vec<String>,
+    /// The problems and warnings of the cluster, each with its subject, member and model.
+    diagnostics: Vec<ClusterDiagnostic>,
 }
 
 impl Status {
@@ -77,15 +84,15 @@ impl Status {
         let rows = roster.rows();
         let numbers = roster.status();
         let answering = rows.iter().find(|row| row.node == numbers.answered_by);
-        let mut problems: Vec<_> = rows.iter().filter_map(|row| trouble(rows, row)).collect();
-        problems.extend(trust::troubles(rows, now));
-        problems.extend(trust::clocks(rows, numbers.answered_by));
-        let missed =
-            roster.models().iter().filter(|model| model.state != ModelState::Ready && !on_demand(model));
-        let (ordered, missed): (Vec<_>, Vec<_>) = missed.partition(|model| by_order(model));
-        problems.extend(missed.into_iter().map(nowhere));
-        problems.extend(rows.iter().flat_map(|row| not_served(&roster, row)));
-        problems.extend(roster.ready().err());
+        let diagnostics = roster.diagnostics(INTENDED, now);
+        let messages = |is_problem: bool| -> Vec<String> {
+            let of_severity = diagnostics.iter().filter(|one| one.is_problem() == is_problem);
+            of_severity.map(|one| one.message.clone()).collect()
+        };
+        let (problems, notes) = (messages(true), messages(false));
+        let has_key = |row: &&MemberRow| {
+            row.state == "alive" && row.member.as_ref().is_some_and(|member| member.authority)
+        };
         let is_gateway = |row: &&MemberRow| row.state.parse().is_ok_and(Standing::is_present);
         let gateways: Vec<_> =
             rows.iter().filter(is_gateway).filter_map(|row| row.member.as_ref()?.http).collect();
@@ -95,16 +102,11 @@ impl Status {
             doors: gateways.clone(),
             gateways,
             trust: newest_trust(rows),
-            authorities: trust::holders(rows),
+            authorities: rows.iter().filter(has_key).map(|row| label(rows, row)).collect(),
             degraded: !problems.is_empty(),
             problems,
-            notes: ordered
-                .into_iter()
-                .map(nowhere)
-                .chain(rows.iter().filter_map(|row| cordon(rows, row)))
-                .chain(roster.models().iter().filter_map(killer))
-                .chain(unshared(rows))
-                .collect(),
+            notes,
+            diagnostics,
         }
     }
 
@@ -137,108 +139,10 @@ impl Status {
     }
 }
 
-/// What is wrong with a member. One that left in good order, or was shut out, is missed by nobody.
-fn trouble(rows: &[MemberRow], row: &MemberRow) -> Option<String> {
-    let name = label(rows, row);
-    let seen = ago(Duration::from_millis(row.seen_ms_ago));
-    match row.state.parse() {
-        Ok(Standing::Alive | Standing::Left | Standing::Revoked) => None,
-        Ok(standing @ (Standing::Suspect | Standing::Down)) => {
-            Some(format!("{name} ({}) is {standing}, last seen: {seen}", row.address))
-        }
-        Err(_) => {
-            Some(format!("{name} ({}) is {:?}, which this release does not know", row.address, row.state))
-        }
-    }
-}
-
-/// That an operator keeps work from a member: on purpose, and easily forgotten.
-fn cordon(rows: &[MemberRow], row: &MemberRow) -> Option<String> {
-    row.member.as_ref().filter(|member| member.cordoned && row.state == "alive")?;
-    let name = label(rows, row);
-    Some(format!("{name} is cordoned: it takes no new work until `lineside undrain {name}`"))
-}
-
-/// Nodes that keep their models to themselves, where there is another one that could have them.
-fn unshared(rows: &[MemberRow]) -> Option<String> {
-    let is_node =
-        |row: &&MemberRow| row.state == "alive" && row.role == Some(Role::Node) && row.member.is_some();
-    let nodes: Vec<_> = rows.iter().filter(is_node).collect();
-    let keeps = |row: &&&MemberRow| row.member.as_ref().is_some_and(|member| member.shared.is_none());
-    let names: Vec<_> = nodes.iter().filter(keeps).map(|row| label(rows, row)).collect();
-    (nodes.len() > 1 && !names.is_empty()).then(|| {
-        format!(
-            "{} copies no models from the others, nor they from it: node.share = true there changes that",
-            first(&names)
-        )
-    })
-}
-
-/// That a model serves nowhere.
-fn nowhere(model: &ModelInfo) -> String {
-    let reason = model.reason.as_deref().unwrap_or(model.state.as_str());
-    format!("no node serves {} version {}: {reason}", model.name, model.version)
-}
-
-/// That an input has ended the process of a model: it serves on, and whoever sends or exports it should know.
-fn killer(model: &ModelInfo) -> Option<String> {
-    let end = model.engine.as_ref()?.isolation.as_ref()?.killed_by.as_ref()?;
-    let ModelInfo { name, version, .. } = model;
-    Some(format!(
-        "an input has ended the process of {name} version {version} ({end}); the nodes' logs say when"
-    ))
-}
-
-/// Whether it was unloaded on request, or nobody has asked for it yet where only what is asked for is loaded.
-fn by_order(model: &ModelInfo) -> bool {
-    model.state == ModelState::Unavailable && model.reason.as_deref().is_some_and(lineside_node::is_by_order)
-}
-
-/// Whether a request would have it loaded: then it is missed by nobody.
-fn on_demand(model: &ModelInfo) -> bool {
-    model.engine.as_ref().is_some_and(|engine| engine.on_demand)
-}
-
-/// What one node does not serve as it should, while the cluster does: a version that is loaded elsewhere, and files that it
-/// could not load in the place of what it serves.
-fn not_served(roster: &Roster, row: &MemberRow) -> Vec<String> {
-    let is_present = row.state.parse().is_ok_and(Standing::is_present);
-    let Some(member) = row.member.as_ref().filter(|member| is_present && !member.draining) else {
-        return Vec::new();
-    };
-    let name = label(roster.rows(), row);
-    let served = |own: &ModelInfo| {
-        let mut models = roster.models().iter().filter(|model| model.state == ModelState::Ready);
-        models.any(|model| model.name == own.name && model.version == own.version)
-    };
-    let trouble = |own: &ModelInfo| {
-        let model = &own.name;
-        let version = own.version;
-        let state = own.state.as_str();
-        match (own.state, &own.reason) {
-            // By order, too.
-            (_, Some(reason)) if lineside_member::is_by_removal(reason) => None,
-            // It serves as it should, elsewhere.
-            (ModelState::Ready, _)
-                if own.engine.as_ref().is_some_and(|engine| engine.isolation.is_some()) =>
-            {
-                None
-            }
-            (ModelState::Ready, reason) => {
-                reason.as_ref().map(|reason| format!("{name} serves {model} version {version}, but {reason}"))
-            }
-            _ if on_demand(own) || by_order(own) || !served(own) => None,
-            (_, reason) => {
-                let reason = reason.as_deref().unwrap_or(state);
-                Some(format!("{name} does not serve {model} version {version}: {reason}"))
-            }
-        }
-    };
-    member.models.iter().filter_map(trouble).collect()
-}
-
 #[cfg(test)]
 mod tests {
+    use lineside_wire::{ModelInfo, ModelState};
+
     use super::*;
     use crate::commands::{connect::tests as rows, models::tests::model};
 

@@ -26,6 +26,7 @@ pub(crate) mod run;
 mod settings;
 mod submit;
 mod webhook;
+mod webhook_failures;
 
 use std::{
     collections::BTreeSet,
@@ -75,6 +76,7 @@ pub struct Jobs {
     secret: webhook::Secret,
     /// Whom those with HTTPS trust.
     tls: webhook::Tls,
+    webhook_failures: Mutex<webhook_failures::WebhookFailures>,
     /// Where requests come from beside HTTP.
     brokers: Brokers,
 }
@@ -122,6 +124,7 @@ impl Jobs {
             storing: Mutex::default(),
             secret,
             tls: webhook::Tls::default(),
+            webhook_failures: Mutex::default(),
             brokers,
         }))
     }
@@ -166,6 +169,23 @@ impl Jobs {
     pub fn engine(&self) -> Option<EngineStatus> {
         // One that nobody needs any more is there until the next start.
         self.keeper.get().filter(|_| self.config.load().is_copied()).map(Keeper::status)
+    }
+
+    /// Returns the models for which jobs are waiting.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn waiting_models(&self) -> Result<Vec<String>, StoreError> {
+        self.store.models().await
+    }
+
+    /// Returns each receiver (scheme, host and port) whose webhooks keep failing, with the reason.
+    pub fn failing_webhooks(&self) -> Vec<(String, String)> {
+        self.webhook_failures().current(Instant::now())
+    }
+
+    fn webhook_failures(&self) -> std::sync::MutexGuard<'_, webhook_failures::WebhookFailures> {
+        self.webhook_failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Grows with every change of a job that is kept here.

@@ -213,8 +213,8 @@ async fn one(shared: &Shared, jobs: &Jobs, notice: &Notice) {
         }
         return;
     }
-    let receiver = Receiver::of(url, &jobs.config.load().webhook_hosts);
-    let told = match receiver {
+    let allowed = Receiver::of(url, &jobs.config.load().webhook_hosts);
+    let told = match allowed {
         Ok(receiver) => {
             let told = timeout(ANSWER_WITHIN, post(shared, jobs, notice, &receiver)).await;
             let late = || Err(format!("no answer within {ANSWER_WITHIN:?}"));
@@ -224,10 +224,21 @@ async fn one(shared: &Shared, jobs: &Jobs, notice: &Notice) {
         Err(why) => Told::No { why, again_in: None },
     };
     let again_at = match told {
-        Told::Yes | Told::Never => None,
+        Told::Yes | Told::Never => {
+            jobs.webhook_failures().succeeded(receiver(url));
+            None
+        }
         Told::No { why, again_in } => {
             let pause = PAUSES_S.get(*attempt as usize - 1).map(|seconds| Duration::from_secs(*seconds));
             tracing::warn!(job = %job.id, url, attempt, why, "a webhook was not taken");
+            // Without the path and the query, which can hold a client's secret.
+            jobs.webhook_failures().failed(
+                receiver(url),
+                &why,
+                *attempt,
+                pause.unwrap_or_default(),
+                Instant::now(),
+            );
             pause.map(|pause| after(pause.max(again_in.unwrap_or_default())))
         }
     };

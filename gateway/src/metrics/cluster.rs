@@ -3,7 +3,7 @@
 use std::fmt;
 
 use lineside_client::EjectionReason;
-use lineside_wire::{MemberRow, MembersResult, ModelInfo, ModelState, Role, Standing, problem};
+use lineside_wire::{MemberRow, MembersResult, Role, Standing, problem};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -21,8 +21,7 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    pub(super) fn new(members: MembersResult, models: &[ModelInfo]) -> Self {
-        let models_ready = models.iter().filter(|model| model.state == ModelState::Ready).count();
+    pub(super) fn new(members: MembersResult, models_ready: usize) -> Self {
         Self { members: members.members, models_ready }
     }
 

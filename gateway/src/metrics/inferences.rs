@@ -13,13 +13,14 @@ use std::{
     time::Duration,
 };
 
-use lineside_wire::{FaultCode, ModelName, RunReport};
+use lineside_wire::{FaultCode, ModelName, ModelVersion, RunReport};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 
+use super::label_value;
 use crate::errors::status;
 
 /// Models that are counted under their own name; further ones count as [`OTHER`]. Far beyond a line's models.
@@ -94,6 +95,9 @@ pub(crate) const fn longest(step: usize) -> u64 {
 /// Most words of verdicts that are counted for one model: it has two, and a few more once its settings change.
 const VERDICTS_MAX: usize = 8;
 
+/// Most pairs of version and verdict that are exported for one model; the oldest pair makes room for a new one.
+pub(super) const VERDICT_SERIES_MAX: usize = 32;
+
 /// What a model has done since the start. Counters wrap: only their differences mean something.
 #[derive(Clone, Debug)]
 pub(crate) struct Totals {
@@ -117,6 +121,8 @@ struct OneModel {
     results: Results,
     times: Times,
     verdicts: Mutex<Vec<(String, u32)>>,
+    /// Verdicts by version and label value, oldest first.
+    verdict_series: Mutex<Vec<(ModelVersion, String, u64)>>,
     pending: AtomicU64,
     /// Of answers, in microseconds: from the call to its answer, in the node's queue, in the run.
     whole_us: AtomicU64,
@@ -140,6 +146,18 @@ impl OneModel {
             }
             Outcome::Failed(fault, _) => self.results.count(Some(fault)),
         }
+    }
+
+    fn count_verdict(&self, version: ModelVersion, verdict: String) {
+        let mut series = self.verdict_series.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((.., count)) = series.iter_mut().find(|own| own.0 == version && own.1 == verdict) {
+            *count += 1;
+            return;
+        }
+        if series.len() == VERDICT_SERIES_MAX {
+            series.remove(0);
+        }
+        series.push((version, verdict, 1));
     }
 
     fn totals(&self) -> Totals {
@@ -225,9 +243,10 @@ impl Inferences {
 
 impl Inferences {
     /// Counts a verdict of a model that has answered.
-    pub(super) fn judge(&self, model: &ModelName, word: &str) {
+    pub(super) fn judge(&self, model: &ModelName, version: ModelVersion, word: &str) {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         let Some(model) = known.get(model) else { return };
+        model.count_verdict(version, label_value(word));
         let mut verdicts = model.verdicts.lock().unwrap_or_else(PoisonError::into_inner);
         match verdicts.iter().position(|(own, _)| own == word) {
             Some(at) => verdicts[at].1 = verdicts[at].1.wrapping_add(1),
@@ -273,6 +292,17 @@ impl Collector for Inferences {
             for (model, counted) in &known {
                 let seconds = Duration::from_micros(of(counted).load(Relaxed)).as_secs_f64();
                 ConstCounter::new(seconds).encode(family.encode_family(&[("model", model.as_str())])?)?;
+            }
+        }
+        let help = "Verdicts on images, by model, version and verdict";
+        let mut family = encoder.encode_descriptor("lineside_verdicts", help, None, MetricType::Counter)?;
+        for (name, model) in &known {
+            let series = model.verdict_series.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            for (version, verdict, count) in series {
+                let version = version.to_string();
+                let labels =
+                    [("model", name.as_str()), ("version", version.as_str()), ("verdict", verdict.as_str())];
+                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
             }
         }
         let help = "Rows of the runs that answers came from: by answers, how many rows ran together";

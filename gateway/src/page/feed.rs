@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use lineside_client::ClusterDiagnostic;
 use lineside_wire::{ActivityResult, EngineInfo, MembersResult, ModelInfo, Standing};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -14,7 +15,10 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::activity::{Activity, TICK};
+use super::{
+    activity::{Activity, TICK},
+    scope,
+};
 use crate::{
     auth::{Caller, Permission},
     gateway::Gateway,
@@ -50,12 +54,15 @@ pub(crate) struct Feed {
 /// The cluster at one moment.
 pub(crate) struct Snapshot {
     at: u64,
-    members: Part,
+    members: MembersResult,
+    diagnostics: Vec<ClusterDiagnostic>,
     models: Vec<ModelInfo>,
     activity: ActivityResult,
     /// The number of the latest request here.
     requests: u64,
-    /// Both for callers who may see every model.
+    /// The parts for callers who may see every model.
+    all_members: Part,
+    all_diagnostics: Part,
     all_models: Part,
     all_activity: Part,
 }
@@ -71,6 +78,7 @@ struct Part {
 pub(crate) struct Told {
     may: Option<Vec<&'static str>>,
     members: u64,
+    diagnostics: u64,
     models: u64,
     activity: u64,
     requests: u64,
@@ -87,6 +95,9 @@ pub(crate) struct News {
     may: Option<Vec<&'static str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     members: Option<Box<RawValue>>,
+    /// The problems and warnings that `lineside status` lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    diagnostics: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     models: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -160,7 +171,7 @@ async fn tell(gateway: &Gateway) {
             continue;
         }
         let snapshot = Snapshot::of(gateway);
-        let bytes = snapshot.members.text.get().len() + snapshot.all_activity.text.get().len();
+        let bytes = snapshot.all_members.text.get().len() + snapshot.all_activity.text.get().len();
         feed.latest.send_replace(Some(Arc::new(snapshot)));
         let every = EVERY.max(EVERY * u32::try_from(bytes / BYTES_PER_SECOND).unwrap_or(u32::MAX));
         sleep(EVERY_MIN.max(every / 4)).await;
@@ -209,9 +220,16 @@ impl Snapshot {
     fn of(Gateway { cluster, shared, .. }: &Gateway) -> Self {
         let models: Vec<_> = cluster.models().iter().map(short).collect();
         let activity = shared.feed.all_activity(shared);
+        let at = shared.now_ms();
+        let list = cluster.members();
+        let diagnostics = cluster.diagnostics(list.clone(), at / 1000);
+        let list = short_members(list);
         Self {
-            at: shared.now_ms(),
-            members: members(cluster.members()),
+            at,
+            all_members: members(list.clone()),
+            members: list,
+            all_diagnostics: Part::new(&diagnostics),
+            diagnostics,
             requests: shared.recent.latest(),
             all_models: Part::new(&models),
             all_activity: Part::new(&activity),
@@ -235,14 +253,23 @@ impl Snapshot {
             activity.models.retain(|one| models.iter().any(|model| model.name == one.name));
             (Part::new(&models).unless(&mut told.models), Part::new(&activity).unless(&mut told.activity))
         };
-        let members = allows(Permission::Cluster, None).then(|| self.members.unless(&mut told.members));
+        let sees_cluster = allows(Permission::Cluster, None);
+        let (members, diagnostics) = if sees_cluster && !scope::is_limited(caller) {
+            (self.all_members.unless(&mut told.members), self.all_diagnostics.unless(&mut told.diagnostics))
+        } else {
+            let sees = |model: &str| allows(Permission::Cluster, Some(model));
+            let list = sees_cluster.then(|| members(scope::members(self.members.clone(), sees)));
+            let diagnostics = Part::new(&scope::diagnostics(&self.diagnostics, sees));
+            (list.and_then(|list| list.unless(&mut told.members)), diagnostics.unless(&mut told.diagnostics))
+        };
         let is_new = told.may.as_ref() != Some(&may);
         told.may = Some(may.clone());
         let is_other = |now: u64, told: &mut u64| (std::mem::replace(told, now) != now).then_some(now);
         News {
             at: self.at,
             may: is_new.then_some(may),
-            members: members.flatten(),
+            members,
+            diagnostics,
             models,
             activity,
             requests: is_other(self.requests, &mut told.requests),
@@ -269,8 +296,7 @@ fn short(model: &ModelInfo) -> ModelInfo {
 }
 
 /// The members, which are the same as long as only time has gone on.
-fn members(list: MembersResult) -> Part {
-    let mut list = short_members(list);
+fn members(mut list: MembersResult) -> Part {
     let part = Part::new(&list);
     list.members.iter_mut().for_each(|row| row.seen_ms_ago = 0);
     Part { hash: Part::new(&list).hash, ..part }
@@ -309,7 +335,10 @@ mod tests {
         };
         Snapshot {
             at: 7,
-            members: super::members(members),
+            all_members: super::members(members.clone()),
+            members,
+            all_diagnostics: Part::new(&[0; 0]),
+            diagnostics: Vec::new(),
             requests: 7,
             all_models: Part::new(&models),
             all_activity: Part::new(&calls),

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! browser ─► / and /page/… ─► files (of the binary)
-//!         ─► /rpc/ws: gateway.watch ◄── feed: members, models, activity, requests, once for all pages
+//!         ─► /rpc/ws: gateway.watch ◄── feed: members, diagnostics, models, activity, requests, once for all pages
 //! ```
 //!
 //! What the page does beyond that goes by the routes and methods that every client has.
@@ -11,5 +11,6 @@ mod activity;
 pub(crate) mod feed;
 mod files;
 pub(crate) mod recent;
+mod scope;
 
 pub(crate) use files::file;

@@ -9,11 +9,10 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+pub(crate) use lineside_client::CLOCK_APART_MAX;
+pub use lineside_client::{agreed, is_apart};
 use lineside_discovery::MEMBERS_MAX;
 use lineside_wire::NodeId;
-
-/// From how much on a person is told. Certificates are good for days, so nothing fails yet.
-pub(crate) const CLOCK_APART_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Within how much a clock counts as set right, so that it is told again when it goes wrong again. Less than
 /// [`CLOCK_APART_MAX`]: one that is just that far off would be told at every greeting.
@@ -123,21 +122,6 @@ impl Clocks {
         let middle = if ahead == most { apart.len() - most + most / 2 } else { most / 2 };
         (most >= 2 && self.met.len() < 2 * most).then(|| apart[middle])
     }
-}
-
-/// The time that more than half of these clocks show, and at least two, as far ahead as they are told. Clocks that are
-/// apart by less than a person would be told count as the same.
-pub fn agreed(mut clocks: Vec<i64>) -> Option<i64> {
-    clocks.sort_unstable();
-    // If there is such a majority, the one in the middle is part of it.
-    let middle = *clocks.get(clocks.len() / 2)?;
-    let agree = clocks.iter().filter(|clock| !is_apart(clock.saturating_sub(middle))).count();
-    (agree >= 2 && clocks.len() < 2 * agree).then_some(middle)
-}
-
-/// Whether a clock is so far off that a person has to know.
-pub fn is_apart(ahead_ms: i64) -> bool {
-    !is_within(ahead_ms, CLOCK_APART_MAX)
 }
 
 fn is_within(ahead_ms: i64, most: Duration) -> bool {

@@ -74,7 +74,9 @@ impl LocalMember {
         if is_long {
             member.shared = None;
         }
-        if !shorten_models(&mut member.models, REQUEST_LIST_BYTES_MAX) || is_long {
+        // Diagnostics share the room of the models: a greeting that is too long would keep the member from connecting.
+        let room = REQUEST_LIST_BYTES_MAX.saturating_sub(member.extensions().map_or(0, |bytes| bytes.len()));
+        if !shorten_models(&mut member.models, room) || is_long {
             // Of a revision before the one that gossip tells of: whoever is greeted asks for the whole list.
             member.revision = 0;
         }

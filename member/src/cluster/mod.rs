@@ -7,6 +7,7 @@ pub(crate) mod clock_check;
 pub(crate) mod clock_skew;
 pub(crate) mod disagreement;
 pub(crate) mod fan_out;
+pub(crate) mod health;
 pub(crate) mod initial_sync;
 pub(crate) mod isolated_models;
 pub(crate) mod local_member;

@@ -12,7 +12,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use lineside_client::{
-    CallError, InferCall, InferReply, Panic, Pool, Standing, TextCall, TextStream, TryCounts,
+    CallError, ClusterDiagnostic, InferCall, InferReply, IntendedReasons, Panic, Pool, Roster, Standing,
+    TextCall, TextStream, TryCounts,
 };
 use lineside_gateway::{
     Change, Check, Cluster, Invitation, LogControl, MembershipReport, ModelUpload, Order, Sessions,
@@ -216,6 +217,12 @@ impl Cluster for ClusterBackend {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(JobsAnswer, Bytes), Fault>> {
         Box::pin(self.ask_for_jobs(member, request, deadline))
+    }
+
+    fn diagnostics(&self, members: MembersResult, now: u64) -> Vec<ClusterDiagnostic> {
+        let intended =
+            IntendedReasons { is_by_order: lineside_node::is_by_order, is_by_removal: crate::is_by_removal };
+        Roster::new(members).diagnostics(intended, now)
     }
 
     fn sessions(&self, model: &str) -> Sessions {

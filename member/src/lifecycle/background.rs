@@ -17,7 +17,7 @@ use crate::{
     },
     cluster::{
         address::AddressFile, address_watch::AddressWatch, announcements, clock_check,
-        clock_skew::ClockSkews, isolated_models, problems::Problems,
+        clock_skew::ClockSkews, health::HealthMonitor, isolated_models, problems::Problems,
     },
     config::Config,
     engine::Engine,
@@ -113,6 +113,13 @@ impl RunningMember {
             engine,
         };
         self.background.spawn(problems.tell(Arc::clone(&self.local), self.discovery.clone()));
+        let monitor = HealthMonitor {
+            local: Arc::clone(&self.local),
+            discovery: self.discovery.clone(),
+            cluster_state: Arc::clone(&self.cluster_state),
+            gateway: self.shared.clone(),
+        };
+        self.background.spawn(monitor.run());
         let watch = AddressWatch {
             advertise: config.member.advertise,
             http,

@@ -13,6 +13,7 @@ mod failing;
 mod faults;
 mod forming;
 mod gateways;
+mod health;
 mod holidays;
 mod isolation;
 mod jobs;

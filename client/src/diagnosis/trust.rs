@@ -1,15 +1,13 @@
-//! What is wrong with certificates, trust, clocks and disks of the members, and what helps.
+//! Diagnostics about certificates, trust lists, clocks and copied disks.
 
 use std::time::Duration;
 
-use lineside_client::Standing;
-use lineside_wire::{MemberRow, MemberState, NodeId};
+use lineside_wire::{MemberRow, MemberState, NodeId, Standing};
 
-use crate::{
-    commands::{connect::label, members::newest_trust},
-    member::{agreed, is_apart},
-    output::{ahead, until},
-};
+use super::{ClusterDiagnostic, alive, label, subject, wording::duration};
+
+/// Largest difference between two clocks that is not reported.
+pub const CLOCK_APART_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// How long a member's certificate usually lives. Longer ones, of an older release, are no measure for the others.
 const LIFETIME: u64 = 14 * 24 * 3600;
@@ -20,112 +18,114 @@ const RENEWED_BEFORE: u64 = 4;
 /// How long a member may go by a trust list that is not the newest: they are passed on within seconds.
 const BEHIND_MAX: Duration = Duration::from_secs(10);
 
-/// The members that hold the authority's key.
-pub(super) fn holders(rows: &[MemberRow]) -> Vec<String> {
-    let holders = present(rows).filter(|(_, member)| member.authority);
-    holders.map(|(row, _)| label(rows, row)).collect()
-}
-
-/// One line for each thing that is wrong, with the remedy. `now` is in seconds since 1970.
-pub(super) fn troubles(rows: &[MemberRow], now: u64) -> Vec<String> {
+/// Returns the problems of certificates, trust lists and identities. `now` is in seconds since 1970.
+pub(super) fn problems(rows: &[MemberRow], now: u64) -> Vec<ClusterDiagnostic> {
     let mut told = certificates(rows, now);
     told.extend(behind(rows));
     told.extend(doubles(rows));
-    told.extend(own_words(rows));
     told
-}
-
-/// What members say themselves that does not work on them.
-fn own_words(rows: &[MemberRow]) -> Vec<String> {
-    let told = present(rows).flat_map(|(row, member)| {
-        member.problems.values().map(|problem| format!("{}: {problem}", label(rows, row)))
-    });
-    told.collect()
-}
-
-/// One that is not alive is in trouble enough, and said so.
-fn present(rows: &[MemberRow]) -> impl Iterator<Item = (&MemberRow, &MemberState)> {
-    let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
-    alive.filter_map(|row| Some((row, row.member.as_ref()?)))
 }
 
 /// A certificate that has much less time left than the others' was not renewed as theirs were; without anybody to renew
 /// them, all are in trouble some day.
-fn certificates(rows: &[MemberRow], now: u64) -> Vec<String> {
+fn certificates(rows: &[MemberRow], now: u64) -> Vec<ClusterDiagnostic> {
     let left = |member: &MemberState| member.certificate_expires.saturating_sub(now);
-    let known = || present(rows).filter(|(_, member)| member.certificate_expires != 0);
+    let known = || alive(rows).filter(|(_, member)| member.certificate_expires != 0);
     let has_holder = known().any(|(_, member)| member.authority);
     let longest = known().map(|(_, member)| left(member)).max().unwrap_or(0).min(LIFETIME);
     let usual = if has_holder { longest } else { LIFETIME };
     let short = known().filter(|(_, member)| left(member) < usual / RENEWED_BEFORE);
     let told = short.map(|(row, member)| {
         let name = label(rows, row);
-        let until = until(member.certificate_expires, now);
+        let until = duration(left(member));
         let remedy = if has_holder {
             "its log says why it was not renewed"
         } else {
             "it renews by itself once a member with the authority's key runs"
         };
-        match left(member) {
+        let message = match left(member) {
             0 => format!("the certificate of {name} has expired: if its clock is right, let it join anew"),
             _ => format!("the certificate of {name} ends in {until}: {remedy}"),
-        }
+        };
+        ClusterDiagnostic::problem(subject::CERTIFICATE, message).on(row)
     });
     told.collect()
 }
 
-fn behind(rows: &[MemberRow]) -> Vec<String> {
-    let newest = newest_trust(rows);
-    let late = present(rows).filter(|(_, member)| (1..newest).contains(&member.trust.number));
+fn behind(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
+    let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+    let newest = present.filter_map(|row| Some(row.member.as_ref()?.trust.number)).max().unwrap_or(0);
+    let late = alive(rows).filter(|(_, member)| (1..newest).contains(&member.trust.number));
     let told = late.map(|(row, member)| {
-        format!(
+        let message = format!(
             "{} goes by trust list {}, and {newest} is the newest: if that is so for more than {BEHIND_MAX:?}, see its \
              log",
             label(rows, row),
             member.trust.number
-        )
+        );
+        ClusterDiagnostic::problem(subject::TRUST, message).on(row)
     });
     told.collect()
 }
 
 /// The clocks that are wrong: those that differ from what most show, that of the member that answers included. Where
 /// most agree on nothing, as of two, those that differ from the answering one's.
-pub(super) fn clocks(rows: &[MemberRow], answered_by: NodeId) -> Vec<String> {
+pub(super) fn clocks(rows: &[MemberRow], answered_by: NodeId) -> Vec<ClusterDiagnostic> {
     let ahead_ms = |row: &MemberRow| if row.node == answered_by { Some(0) } else { row.clock_ahead_ms };
-    let known: Vec<_> = present(rows).filter_map(|(row, _)| Some((row, ahead_ms(row)?))).collect();
+    let known: Vec<_> = alive(rows).filter_map(|(row, _)| Some((row, ahead_ms(row)?))).collect();
     let right = agreed(known.iter().map(|(_, ahead_ms)| *ahead_ms).collect());
     let off = known.iter().map(|(row, ahead_ms)| (*row, ahead_ms.saturating_sub(right.unwrap_or(0))));
     let told = off.filter(|(_, off_ms)| is_apart(*off_ms)).map(|(row, off_ms)| {
         let name = label(rows, row);
-        let off = ahead(off_ms);
-        if right.is_some() {
+        let off = format!("{}{}", if off_ms > 0 { '+' } else { '-' }, duration(off_ms.unsigned_abs() / 1000));
+        let message = if right.is_some() {
             format!("the clock of {name} is wrong: it differs by {off} from those of most members; set it")
         } else {
             format!(
                 "the clock of {name} differs by {off} from the answering member's: set the one that is wrong"
             )
-        }
+        };
+        ClusterDiagnostic::problem(subject::CLOCK, message).on(row)
     });
     told.collect()
 }
 
-fn doubles(rows: &[MemberRow]) -> Vec<String> {
+/// The time that more than half of these clocks show, and at least two, as far ahead as they are told. Clocks that are
+/// apart by less than a person would be told count as the same.
+#[must_use]
+pub fn agreed(mut clocks: Vec<i64>) -> Option<i64> {
+    clocks.sort_unstable();
+    // If there is such a majority, the one in the middle is part of it.
+    let middle = *clocks.get(clocks.len() / 2)?;
+    let agree = clocks.iter().filter(|clock| !is_apart(clock.saturating_sub(middle))).count();
+    (agree >= 2 && clocks.len() < 2 * agree).then_some(middle)
+}
+
+/// Whether a clock is so far off that a person has to know.
+#[must_use]
+pub fn is_apart(ahead_ms: i64) -> bool {
+    u128::from(ahead_ms.unsigned_abs()) > CLOCK_APART_MAX.as_millis()
+}
+
+fn doubles(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
     let double = rows.iter().filter_map(|row| Some((row, row.double?)));
     let told = double.map(|(row, other)| {
-        format!(
+        let message = format!(
             "{} runs twice, at {} and {other}, with one identity, as after copying a disk: on one of them stop it, move \
              its identity directory away, and let it join anew (`lineside token create`)",
             label(rows, row),
             row.address
-        )
+        );
+        ClusterDiagnostic::problem(subject::IDENTITY, message).on(row)
     });
     told.collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use lineside_wire::testing as rows;
+
     use super::*;
-    use crate::commands::connect::tests as rows;
 
     const NOW: u64 = 1_800_000_000;
     const DAY: u64 = 24 * 3600;
@@ -138,6 +138,14 @@ mod tests {
         row
     }
 
+    fn troubles(rows: &[MemberRow], now: u64) -> Vec<String> {
+        problems(rows, now).into_iter().map(|problem| problem.message).collect()
+    }
+
+    fn clocks(rows: &[MemberRow], answered_by: NodeId) -> Vec<String> {
+        super::clocks(rows, answered_by).into_iter().map(|problem| problem.message).collect()
+    }
+
     fn held(mut row: MemberRow) -> MemberRow {
         row.member.as_mut().expect("it said something").authority = true;
         row
@@ -147,7 +155,6 @@ mod tests {
     fn members_whose_certificates_and_lists_are_fresh_are_in_no_trouble() {
         let rows = [held(row("press", 14, 3)), row("weld", 8, 3), row("old", 365, 3)];
         assert_eq!(troubles(&rows, NOW), [""; 0]);
-        assert_eq!(holders(&rows), ["press"]);
     }
 
     #[test]
@@ -205,14 +212,6 @@ mod tests {
         rows[2].clock_ahead_ms = Some(7);
         let told = clocks(&rows, rows[1].node);
         assert!(told.len() == 1 && told[0].contains("clock of press is wrong"), "{told:?}");
-    }
-
-    #[test]
-    fn what_a_member_says_of_itself_is_passed_on() {
-        let mut press = held(row("press", 14, 4));
-        let problems = &mut press.member.as_mut().unwrap().problems;
-        problems.insert("authority".to_owned(), "it cannot read its authority".to_owned());
-        assert_eq!(troubles(&[press], NOW), ["press: it cannot read its authority"]);
     }
 
     #[test]

@@ -1,0 +1,196 @@
+//! Cluster health: the problems and warnings that follow from a member list. Pure.
+//!
+//! The one source of `lineside status`, the web UI and the metrics. What takes observation over time (rejected requests,
+//! differing versions) is found by the members, and arrives here as their [`Diagnostic`](lineside_wire::Diagnostic)s.
+
+mod models;
+#[cfg(test)]
+mod tests;
+mod trust;
+mod wording;
+
+use std::collections::BTreeSet;
+
+use lineside_wire::{MemberRow, MemberState, ModelName, Role, Severity, Standing};
+use serde::Serialize;
+
+use crate::Roster;
+pub use trust::{CLOCK_APART_MAX, agreed, is_apart};
+pub use wording::{label, name_list};
+
+/// Subjects of diagnostics, beside those of [`lineside_wire::problem`]. They are label values of metrics, and stay.
+pub mod subject {
+    /// A member is suspected or down.
+    pub const MACHINE: &str = "machine";
+    /// A certificate was not renewed.
+    pub const CERTIFICATE: &str = "certificate";
+    /// A member uses an old trust list.
+    pub const TRUST: &str = "trust";
+    /// Two machines run with one identity.
+    pub const IDENTITY: &str = "identity";
+    /// A clock is wrong.
+    pub const CLOCK: &str = "clock";
+    /// No node serves a version.
+    pub const UNSERVED: &str = "unserved";
+    /// A version is being loaded or unloaded.
+    pub const LOADING: &str = "loading";
+    /// One node does not serve a version as it should.
+    pub const REPLICA: &str = "replica";
+    /// No node accepts work.
+    pub const NODES: &str = "nodes";
+    /// A version was unloaded on request.
+    pub const UNLOADED: &str = "unloaded";
+    /// A member is cordoned.
+    pub const CORDON: &str = "cordon";
+    /// An input has ended the process of a model.
+    pub const ISOLATION: &str = "isolation";
+    /// A node takes no part in model distribution.
+    pub const SHARING: &str = "sharing";
+    /// Most requests for a model are rejected.
+    pub const REQUESTS: &str = "requests";
+    /// Nodes serve different versions or contents of a model.
+    pub const VERSIONS: &str = "versions";
+    /// Jobs wait for a model that no node serves.
+    pub const WAITING_JOBS: &str = "waiting_jobs";
+    /// A webhook keeps failing.
+    pub const WEBHOOKS: &str = "webhooks";
+}
+
+/// One problem or warning of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ClusterDiagnostic {
+    /// Whether it degrades the cluster.
+    pub severity: Severity,
+    /// Its [`subject`].
+    pub about: String,
+    /// The name of the member that it concerns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
+    /// The model that it concerns.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub model: Option<ModelName>,
+    /// The complete text for a person: what is wrong, where, and what to do.
+    pub message: String,
+}
+
+/// Recognises the reasons for which a version does not serve on purpose. Their wording belongs to crates above this one.
+#[derive(Clone, Copy, Debug)]
+pub struct IntendedReasons {
+    /// Whether a reason says that an operator unloaded the version, or has not loaded it yet.
+    pub is_by_order: fn(&str) -> bool,
+    /// Whether a reason says that an operator removed the version.
+    pub is_by_removal: fn(&str) -> bool,
+}
+
+impl ClusterDiagnostic {
+    /// Creates a problem that concerns no particular member or model.
+    #[must_use]
+    pub fn problem(about: &str, message: String) -> Self {
+        Self { severity: Severity::Problem, about: about.to_owned(), member: None, model: None, message }
+    }
+
+    /// Creates a warning that concerns no particular member or model.
+    #[must_use]
+    pub fn warning(about: &str, message: String) -> Self {
+        Self { severity: Severity::Warning, ..Self::problem(about, message) }
+    }
+
+    /// Returns whether it makes the cluster degraded.
+    #[must_use]
+    pub fn is_problem(&self) -> bool {
+        self.severity == Severity::Problem
+    }
+
+    fn on(self, row: &MemberRow) -> Self {
+        Self { member: Some(row.name.clone()), ..self }
+    }
+
+    fn of(self, model: &ModelName) -> Self {
+        Self { model: Some(model.clone()), ..self }
+    }
+}
+
+impl Roster {
+    /// Returns all problems of the cluster, then all warnings. `now` is in seconds since 1970.
+    #[must_use]
+    pub fn diagnostics(&self, intended: IntendedReasons, now: u64) -> Vec<ClusterDiagnostic> {
+        let rows = self.rows();
+        let mut found: Vec<_> = rows.iter().filter_map(|row| absence(rows, row)).collect();
+        found.extend(trust::problems(rows, now));
+        found.extend(reported(rows));
+        found.extend(trust::clocks(rows, self.status().answered_by));
+        found.extend(self.models().iter().filter_map(|model| models::unserved(model, intended)));
+        found.extend(rows.iter().flat_map(|row| models::replicas(self, row, intended)));
+        found.extend(self.ready().err().map(|reason| ClusterDiagnostic::problem(subject::NODES, reason)));
+        found.extend(rows.iter().filter_map(|row| cordon(rows, row)));
+        found.extend(self.models().iter().filter_map(models::crash));
+        found.extend(unshared(rows));
+        found.sort_by_key(|diagnostic| diagnostic.severity);
+        // Every member compares the versions, and reports the same difference.
+        let mut compared = BTreeSet::new();
+        found.retain(|one| one.about != subject::VERSIONS || compared.insert(one.model.clone()));
+        found
+    }
+}
+
+/// Returns the members that are alive. The last report of any other is out of date, and its absence is a problem already.
+fn alive(rows: &[MemberRow]) -> impl Iterator<Item = (&MemberRow, &MemberState)> {
+    let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
+    alive.filter_map(|row| Some((row, row.member.as_ref()?)))
+}
+
+/// Returns what the members report, whatever its subject.
+fn reported(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
+    let mut found = Vec::new();
+    for (row, member) in alive(rows) {
+        let named = |about: &str, message: &str| {
+            ClusterDiagnostic::problem(about, format!("{}: {message}", label(rows, row))).on(row)
+        };
+        found.extend(member.problems.iter().map(|(about, message)| named(about, message)));
+        for own in &member.diagnostics {
+            let diagnostic = if own.about == subject::VERSIONS {
+                // It names the nodes that differ; who noticed it does not matter.
+                ClusterDiagnostic::problem(&own.about, own.message.clone())
+            } else {
+                named(&own.about, &own.message)
+            };
+            found.push(ClusterDiagnostic { severity: own.severity, model: own.model.clone(), ..diagnostic });
+        }
+    }
+    found
+}
+
+/// Reports a member that is missing. One that left in good order, or was revoked, is not.
+fn absence(rows: &[MemberRow], row: &MemberRow) -> Option<ClusterDiagnostic> {
+    let state = match row.state.parse() {
+        Ok(Standing::Alive | Standing::Left | Standing::Revoked) => return None,
+        Ok(standing @ (Standing::Suspect | Standing::Down)) => {
+            format!("{standing}, last seen: {}", wording::ago(row.seen_ms_ago / 1000))
+        }
+        Err(_) => format!("{:?}, which this release does not know", row.state),
+    };
+    let message = format!("{} ({}) is {state}", label(rows, row), row.address);
+    Some(ClusterDiagnostic::problem(subject::MACHINE, message).on(row))
+}
+
+/// Reports a cordoned member: that is intended, and easily forgotten.
+fn cordon(rows: &[MemberRow], row: &MemberRow) -> Option<ClusterDiagnostic> {
+    row.member.as_ref().filter(|member| member.cordoned && row.state == "alive")?;
+    let name = label(rows, row);
+    let message = format!("{name} is cordoned: it takes no new work until `lineside undrain {name}`");
+    Some(ClusterDiagnostic::warning(subject::CORDON, message).on(row))
+}
+
+/// Reports nodes that do not share their models, where another node could have them.
+fn unshared(rows: &[MemberRow]) -> Option<ClusterDiagnostic> {
+    let nodes: Vec<_> = alive(rows).filter(|(row, _)| row.role == Some(Role::Node)).collect();
+    let unshared = nodes.iter().filter(|(_, member)| member.shared.is_none());
+    let names: Vec<_> = unshared.map(|(row, _)| label(rows, row)).collect();
+    (nodes.len() > 1 && !names.is_empty()).then(|| {
+        let message = format!(
+            "{} copies no models from the others, nor they from it: node.share = true there changes that",
+            name_list(&names)
+        );
+        ClusterDiagnostic::warning(subject::SHARING, message)
+    })
+}

@@ -1,0 +1,122 @@
+# Tests of alerts.yml: `just alerts`. Each check lists all alerts that fire at that time.
+rule_files: [alerts.yml]
+evaluation_interval: 10s
+tests:
+  - name: a healthy cluster beside a dead target of another kind
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_models_expected', values: 2x20 }
+      - { series: 'lineside_degraded', values: 0x20 }
+      - { series: 'lineside_members{state="down"}', values: 0x20 }
+      - { series: 'up{job="edge", instance="press:8080"}', values: 1x20 }
+      - { series: 'up{job="printer", instance="office:9100"}', values: 0x20 }
+    promql_expr_test:
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+
+  - name: the only gateway dies
+    interval: 1m
+    input_series:
+      - { series: 'up{job="edge", instance="press:8080"}', values: 1 1 0x20 }
+      - { series: 'lineside_models_ready{job="edge", instance="press:8080"}', values: 2 2 stale }
+    promql_expr_test:
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - { labels: '{alertname="LinesideGatewayDown"}', value: 1 }
+          - { labels: '{alertname="LinesideMetricsAbsent"}', value: 1 }
+
+  - name: one of two gateways has never responded
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'up{job="lineside", instance="weld:8080"}', values: 0x20 }
+    promql_expr_test:
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="LinesideGatewayDown"}', value: 1 }
+
+  - name: a machine is down
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_members{state="down"}', values: 0 1 1 0 }
+      - { series: 'lineside_node_up{node="1", name="weld"}', values: 1 0 0 1 }
+    promql_expr_test:
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="LinesideMachineDown"}', value: 1 }
+          - { labels: '{alertname="LinesideMembersDown"}', value: 1 }
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
+
+  - name: a model does not load
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_models_expected', values: 3x20 }
+      - { series: 'lineside_degraded', values: 1x20 }
+    promql_expr_test:
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="LinesideModelsMissing"}', value: 1 }
+          - { labels: '{alertname="LinesideDegraded"}', value: 1 }
+
+  - name: an update rejects requests and is rolled back
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_diagnostics{severity="problem", about="requests", model="part"}', values: _ 1 stale }
+    promql_expr_test:
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="LinesideUpdateRejectsRequests", model="part"}', value: 1 }
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+
+  - name: a slow update ends in differing versions
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_diagnostics{severity="warning", about="versions", model="part"}', values: 1 1 1 stale }
+      - { series: 'lineside_diagnostics{severity="problem", about="versions", model="part"}', values: _ _ _ 1 }
+    promql_expr_test:
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="LinesideVersionsDiffer", model="part"}', value: 1 }
+
+  - name: warnings fire when they last
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_diagnostics{severity="warning", about="requests", model="part"}', values: 1x5 }
+      - { series: 'lineside_diagnostics{severity="warning", about="waiting_jobs", model="gone"}', values: 1x5 }
+      - { series: 'lineside_diagnostics{severity="warning", about="webhooks"}', values: 1x5 }
+    promql_expr_test:
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (alertname, model) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="LinesideRequestsRejected", model="part"}', value: 1 }
+          - { labels: '{alertname="LinesideJobsWaitForModel", model="gone"}', value: 1 }
+          - { labels: '{alertname="LinesideWebhookFails"}', value: 1 }

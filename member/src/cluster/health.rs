@@ -1,0 +1,103 @@
+//! Health checks that take observation over time. Their results travel with this member's state as diagnostics.
+//!
+//! ```text
+//! roster ──► survey ─┬─► versions ──────┐
+//! request counters ──┴─► rejections ────┼─► diagnostics ─► gossip ─► Roster::diagnostics ─► status, web UI, metrics
+//! job store, webhooks ─► waiting_jobs ──┘
+//! ```
+//!
+//! This file is the driver; the modules are pure.
+
+mod rejections;
+mod survey;
+mod versions;
+mod waiting_jobs;
+
+use std::{sync::Arc, time::Duration};
+
+use lineside_client::subject;
+use lineside_discovery::Discovery;
+use lineside_gateway::Shared;
+use lineside_wire::{Diagnostic, Severity};
+use tokio::time::{Instant, sleep};
+
+use super::{local_member::LocalMember, state::ClusterState};
+use rejections::Rejections;
+use survey::Survey;
+use versions::Differences;
+use waiting_jobs::WaitingJobs;
+
+/// Interval of the checks of models: short, so that few responses of two versions fall into one sample.
+const MODELS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval of the checks of jobs, each of which is a query of their store.
+const JOBS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The parts of a member that the checks read and report to.
+pub(crate) struct HealthMonitor {
+    pub(crate) local: Arc<LocalMember>,
+    pub(crate) discovery: Discovery,
+    pub(crate) cluster_state: Arc<ClusterState>,
+    /// The gateway, where there is one.
+    pub(crate) gateway: Option<Arc<Shared>>,
+}
+
+impl HealthMonitor {
+    /// Keeps this member's diagnostics up to date, until it is aborted.
+    pub(crate) async fn run(self) -> &'static str {
+        // Two loops: a job store whose disk hangs must not stop the checks of models.
+        tokio::join!(self.check_models(), self.check_jobs());
+        "the health monitor"
+    }
+
+    async fn check_models(&self) {
+        let mut differences = Differences::default();
+        let mut rejections = Rejections::default();
+        let mut roster = self.cluster_state.roster();
+        let mut survey = Survey::of(roster.rows());
+        loop {
+            sleep(MODELS_INTERVAL).await;
+            let latest = self.cluster_state.roster();
+            if !Arc::ptr_eq(&latest, &roster) {
+                survey = Survey::of(latest.rows());
+                roster = latest;
+            }
+            let now = Instant::now();
+            self.publish(subject::VERSIONS, differences.check(&survey, now));
+            if let Some(gateway) = &self.gateway {
+                self.publish(subject::REQUESTS, rejections.check(gateway.request_counts(), &survey, now));
+            }
+        }
+    }
+
+    async fn check_jobs(&self) {
+        let Some(gateway) = &self.gateway else { return };
+        let mut waiting = WaitingJobs::default();
+        loop {
+            sleep(JOBS_INTERVAL).await;
+            let Some(jobs) = gateway.jobs() else { continue };
+            let webhooks = jobs.failing_webhooks().into_iter().map(|(receiver, reason)| Diagnostic {
+                severity: Severity::Warning,
+                about: subject::WEBHOOKS.to_owned(),
+                model: None,
+                message: format!("webhooks to {receiver} keep failing ({reason}): check the receiver"),
+            });
+            self.publish(subject::WEBHOOKS, webhooks.collect());
+            // The runner logs a store that fails; the last result stays.
+            let Ok(wanted) = jobs.waiting_models().await else { continue };
+            let roster = self.cluster_state.roster();
+            self.publish(subject::WAITING_JOBS, waiting.check(&wanted, roster.models(), Instant::now()));
+        }
+    }
+
+    fn publish(&self, about: &str, mut diagnostics: Vec<Diagnostic>) {
+        diagnostics.sort();
+        // The usual case, without the copy of the whole state that a change takes.
+        if self.local.state().diagnostics.iter().filter(|own| own.about == about).eq(&diagnostics) {
+            return;
+        }
+        if let Some(state) = self.local.set_diagnostics(about, diagnostics) {
+            self.discovery.own(state);
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! The versions and contents that each node serves, by model. Pure.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash, Hasher as _},
+};
+
+use lineside_client::{Standing, label, name_list};
+use lineside_wire::{ContentHash, MemberRow, ModelInfo, ModelName, ModelState, ModelVersion, RolloutState};
+
+/// The models of all nodes that accept work.
+#[derive(Debug, Default)]
+pub(super) struct Survey(pub(super) BTreeMap<ModelName, ServedModel>);
+
+/// One model on all nodes that accept work.
+#[derive(Debug, Default)]
+pub(super) struct ServedModel {
+    /// The names of the nodes, by the value that they have for a property. A node that does not state one is left out.
+    nodes: BTreeMap<Property, BTreeMap<u64, Vec<String>>>,
+    /// Whether a node is fetching, loading or unloading a version.
+    pub(super) is_in_transit: bool,
+    /// Whether a canary runs.
+    pub(super) is_in_rollout: bool,
+}
+
+/// A property of a model on a node that decides its responses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Property {
+    /// The version for requests that name none. Its value is the number; those of the others are hashes.
+    DefaultVersion,
+    /// The weights. Every node states them once they are loaded.
+    Weights(ModelVersion),
+    /// All files, settings included. Only nodes that share their models state them.
+    Manifest(ModelVersion),
+    /// The tasks, which show the settings of a node that states no manifest.
+    Tasks(ModelVersion),
+}
+
+/// The properties of a model without the nodes that have them: it stays the same when machines come and go.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Fingerprint(BTreeMap<Property, BTreeSet<u64>>);
+
+impl Survey {
+    /// Surveys a member list.
+    pub(super) fn of(rows: &[MemberRow]) -> Self {
+        let mut models = BTreeMap::<ModelName, ServedModel>::new();
+        for row in rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present)) {
+            // A node that gets no requests gives no differing responses.
+            let Some(node) = row.member.as_ref().filter(|node| !node.draining && !node.cordoned) else {
+                continue;
+            };
+            let name = label(rows, row);
+            let copies = || node.shared.iter().flat_map(|shared| &shared.copies);
+            let serving = copies().filter(|copy| copy.serves);
+            let manifests: BTreeMap<_, _> =
+                serving.map(|copy| ((&copy.name, copy.version), copy.manifest)).collect();
+            for copy in copies().filter(|copy| copy.partial) {
+                models.entry(copy.name.clone()).or_default().is_in_transit = true;
+            }
+            let mut defaults = BTreeMap::new();
+            for own in &node.models {
+                let model = models.entry(own.name.clone()).or_default();
+                model.is_in_transit |= matches!(own.state, ModelState::Loading | ModelState::Unloading);
+                let rollout = own.engine.as_ref().and_then(|engine| engine.rollout.as_ref());
+                model.is_in_rollout |= rollout.is_some_and(|rollout| rollout.state == RolloutState::Running);
+                if serves(own) {
+                    model.add_version(&name, own, manifests.get(&(&own.name, own.version)));
+                    let default = defaults.entry(&own.name).or_insert(own.version);
+                    *default = own.version.max(*default);
+                }
+            }
+            for (model, version) in defaults {
+                models.entry(model.clone()).or_default().add(&name, Property::DefaultVersion, version.0);
+            }
+        }
+        Self(models)
+    }
+}
+
+/// Returns whether a request for this version gets a response.
+pub(super) fn serves(model: &ModelInfo) -> bool {
+    model.state == ModelState::Ready || model.engine.as_ref().is_some_and(|engine| engine.on_demand)
+}
+
+impl ServedModel {
+    /// Describes the first property in which the nodes differ.
+    pub(super) fn difference(&self, model: &ModelName) -> Option<String> {
+        let (property, nodes) = self.nodes.iter().find(|(_, nodes)| nodes.len() > 1)?;
+        let (what, version) = match property {
+            Property::DefaultVersion => {
+                let groups =
+                    nodes.iter().map(|(version, names)| format!("version {version} on {}", name_list(names)));
+                return Some(format!("nodes serve different versions of {model} ({})", listed(groups, "; ")));
+            }
+            Property::Weights(version) => ("contents", version),
+            Property::Manifest(version) => ("files or settings", version),
+            Property::Tasks(version) => ("settings", version),
+        };
+        let mut groups: Vec<_> = nodes.values().map(|names| name_list(names)).collect();
+        groups.sort();
+        let groups = listed(groups.into_iter(), " against ");
+        Some(format!("nodes serve different {what} of {model} version {version} ({groups})"))
+    }
+
+    /// Returns whether every request gets the same version and content, so that a success says something about it.
+    pub(super) fn is_uniform(&self) -> bool {
+        !self.is_in_rollout && self.nodes.values().all(|nodes| nodes.len() == 1)
+    }
+
+    /// Returns the highest version that a node serves.
+    pub(super) fn latest_version(&self) -> Option<u64> {
+        self.nodes.get(&Property::DefaultVersion)?.keys().next_back().copied()
+    }
+
+    fn add_version(&mut self, node: &str, own: &ModelInfo, manifest: Option<&ContentHash>) {
+        if let Some(engine) = own.engine.as_ref().filter(|engine| !engine.sha256.is_empty()) {
+            self.add(node, Property::Weights(own.version), hash(&engine.sha256));
+        }
+        if let Some(manifest) = manifest {
+            self.add(node, Property::Manifest(own.version), hash(manifest));
+        }
+        // A version that loads on demand has no tasks until then.
+        if own.state == ModelState::Ready {
+            let tasks: BTreeSet<_> = own.tasks.iter().map(|task| task.as_str()).collect();
+            self.add(node, Property::Tasks(own.version), hash(&tasks));
+        }
+    }
+
+    fn add(&mut self, node: &str, property: Property, value: u64) {
+        self.nodes.entry(property).or_default().entry(value).or_default().push(node.to_owned());
+    }
+}
+
+impl Fingerprint {
+    /// Takes over what the nodes serve now. A property that no node states for a while keeps its value.
+    pub(super) fn update(&mut self, model: &ServedModel) {
+        let served: BTreeSet<_> = model.nodes.keys().filter_map(|property| property.version()).collect();
+        if !served.is_empty() {
+            self.0.retain(|property, _| property.version().is_none_or(|version| served.contains(&version)));
+        }
+        self.0
+            .extend(model.nodes.iter().map(|(property, nodes)| (*property, nodes.keys().copied().collect())));
+    }
+
+    /// Returns whether a property has a value that it did not have in `earlier`. One that was unknown then is no update.
+    pub(super) fn is_update_of(&self, earlier: &Self) -> bool {
+        self.0
+            .iter()
+            .any(|(property, values)| earlier.0.get(property).is_some_and(|old| !values.is_subset(old)))
+    }
+}
+
+impl Property {
+    const fn version(self) -> Option<ModelVersion> {
+        match self {
+            Self::DefaultVersion => None,
+            Self::Weights(version) | Self::Manifest(version) | Self::Tasks(version) => Some(version),
+        }
+    }
+}
+
+fn listed(groups: impl Iterator<Item = String>, separator: &str) -> String {
+    /// Most groups of nodes in one message: it travels with the member's state.
+    const GROUPS_MAX: usize = 4;
+    groups.take(GROUPS_MAX).collect::<Vec<_>>().join(separator)
+}
+
+fn hash(value: &impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+#[cfg(test)]
+pub(super) mod testing {
+    use lineside_wire::{EngineInfo, testing};
+
+    use super::*;
+
+    /// Returns a version of the model `part` that serves with these weights.
+    pub(crate) fn part(version: u64, sha256: &str) -> ModelInfo {
+        let engine = Some(Box::new(EngineInfo { sha256: sha256.to_owned(), ..EngineInfo::default() }));
+        ModelInfo { version: ModelVersion(version), engine, ..testing::model("part", ModelState::Ready) }
+    }
+}
