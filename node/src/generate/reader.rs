@@ -20,8 +20,8 @@ use super::{
     schedule::Wish,
     serve::TextsRunning,
     stop::StopTexts,
-    template::ChatTemplate,
-    tokens::{Detokenizer, TextTokenizer},
+    template::{ChatTemplate, TemplateError},
+    tokens::{Detokenizer, EncodeError, TextTokenizer},
     tools::{ToolCallParser, ToolChoice, offered},
     worker::{Answer, Order},
 };
@@ -76,11 +76,12 @@ impl Reader {
     /// Works until nobody can send requests any more.
     pub(super) fn run(self) {
         for Unread { id, request, seed, tokens, outcome, load } in &self.unread {
-            // Who left meanwhile needs no answer.
-            if outcome.is_closed() {
+            // A caller that leaves drops its `Generation`, and so does one whose timeout passes.
+            let is_cancelled = || outcome.is_closed();
+            if is_cancelled() {
                 continue;
             }
-            match self.read(id, request, seed) {
+            match self.read(id, request, seed, &is_cancelled) {
                 Ok(Read::ToWrite(read)) => {
                     let ToWrite { wish, sampler, constraint, text, usage, tokens_max } = *read;
                     let _displaced =
@@ -97,7 +98,13 @@ impl Reader {
         }
     }
 
-    fn read(&self, id: u64, request: GenerateRequest, seed: u64) -> Result<Read, Fault> {
+    fn read(
+        &self,
+        id: u64,
+        request: GenerateRequest,
+        seed: u64,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Read, Fault> {
         let GenerateRequest {
             prompt,
             max_tokens,
@@ -122,14 +129,15 @@ impl Reader {
         let Rules { grammar, tool_calls } = self.rules(&mut document, tells_tool_calls)?;
         // An answer to messages is a text of its own.
         let goes_on = !matches!(document.prompt, Prompt::Chat { .. });
-        let mut prompt = self.tokens_of(document.prompt, asked_at)?;
-        let last = prompt.last().filter(|_| goes_on);
-        let letters = last.map(|last| Detokenizer::behind(*last, &self.tokenizer)).unwrap_or_default();
         // Another node may have room for what was begun elsewhere.
         let is_begun = !begun.tokens.is_empty();
         let no_room = |fault: Fault| {
             if is_begun { Fault::new(FaultCode::ModelUnavailable, fault.message) } else { fault }
         };
+        let prompt = self.tokens_of(document.prompt, asked_at, is_cancelled)?;
+        let mut prompt = prompt.ok_or_else(|| no_room(overlong(self.cache.context)))?;
+        let last = prompt.last().filter(|_| goes_on);
+        let letters = last.map(|last| Detokenizer::behind(*last, &self.tokenizer)).unwrap_or_default();
         let tokens_max = answer_tokens(prompt.len(), max_tokens, self.cache).map_err(no_room)?;
         self.check_tokens(&begun.tokens)?;
         let answer_max = tokens_max
@@ -211,24 +219,48 @@ impl Reader {
         }
     }
 
-    fn tokens_of(&self, prompt: Prompt, asked_at: u64) -> Result<Vec<u32>, Fault> {
-        match prompt {
+    /// Tokenises a prompt; `None` where it was found to exceed the context before all of it was tokenised.
+    fn tokens_of(
+        &self,
+        prompt: Prompt,
+        asked_at: u64,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Option<Vec<u32>>, Fault> {
+        let (text, is_whole) = match prompt {
             Prompt::Document(_) => unreachable!("a document has been read"),
-            Prompt::Tokens(tokens) => self.check_tokens(&tokens).map(|()| tokens),
-            Prompt::Text(text) => self.tokenizer.encode(&text, true).map_err(|error| unreadable(&error)),
+            Prompt::Tokens(tokens) => return self.check_tokens(&tokens).map(|()| Some(tokens)),
+            Prompt::Text(text) => (text, true),
             Prompt::Chat { messages, tools, template_options } => {
                 let template = self
                     .template
                     .as_ref()
                     .ok_or_else(|| invalid("this model has no chat template: send a prompt, not messages"))?;
-                let text = template.render(&messages, tools.as_deref(), &template_options, asked_at);
-                // The template has written the marks around the text.
-                self.tokenizer
-                    .encode(&text.map_err(|error| invalid(error.to_string()))?, false)
-                    .map_err(|error| unreadable(&error))
+                match template.render(&messages, tools.as_deref(), &template_options, asked_at, is_cancelled)
+                {
+                    // The template has written the marks around the text.
+                    Ok(text) => (text, false),
+                    Err(TemplateError::Cancelled) => return Err(cancelled()),
+                    Err(error) => return Err(invalid(error.to_string())),
+                }
             }
+        };
+        match self.tokenizer.encode_bounded(&text, is_whole, self.cache.context, is_cancelled) {
+            Ok(tokens) => Ok(Some(tokens)),
+            Err(EncodeError::TooLong) => Ok(None),
+            Err(EncodeError::Cancelled) => Err(cancelled()),
+            Err(EncodeError::Failed(error)) => Err(unreadable(&error)),
         }
     }
+}
+
+fn cancelled() -> Fault {
+    Fault::new(FaultCode::Cancelled, "the request was cancelled while its prompt was read")
+}
+
+fn overlong(context: usize) -> Fault {
+    invalid(format!(
+        "the prompt has more than {context} tokens, and the model's context ends at {context}: shorten it"
+    ))
 }
 
 fn unreadable(error: &str) -> Fault {

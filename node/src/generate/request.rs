@@ -14,8 +14,8 @@ const STOP_BYTES_MAX: usize = 256;
 /// Most tokens that are told beside each with their probabilities, as at OpenAI.
 const LOGPROBS_MAX: usize = 20;
 
-/// Longest prompt, in bytes: looking at it takes time before its tokens can be counted.
-const PROMPT_BYTES_MAX: usize = 4 << 20;
+/// Longest prompt in bytes, before and after the chat template: reading it takes time before its tokens can be counted.
+pub(super) const PROMPT_BYTES_MAX: usize = 4 << 20;
 
 /// What roles a message can have.
 const ROLES: [&str; 5] = ["system", "developer", "user", "assistant", "tool"];

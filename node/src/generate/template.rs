@@ -4,22 +4,33 @@
 
 mod dates;
 mod json;
+mod output;
+
+use std::io;
 
 use minijinja::{
-    Environment, Error, ErrorKind, UndefinedBehavior, Value, syntax::SyntaxConfig, value::Serde,
+    Environment, Error, ErrorKind, State, UndefinedBehavior, Value, syntax::SyntaxConfig, value::Serde,
 };
 use minijinja_contrib::pycompat::unknown_method_callback;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
 use super::{
-    request::{ChatMessage, TemplateOptions},
+    request::{ChatMessage, PROMPT_BYTES_MAX, TemplateOptions},
     tools::{ToolSyntax, for_template},
 };
 use crate::engine::{clipped, guarded};
+use output::BoundedOutput;
 
 /// Longest complaint that is passed on, in characters.
 const COMPLAINT_CHARS_MAX: usize = 500;
+
+/// Work that one rendering may do: a unit is one instruction, or 64 bytes that are read or allocated. Enough for tens of
+/// thousands of messages, and for a thousand where a template compares each with all others; under a second of CPU.
+const FUEL_MAX: u64 = 8_000_000;
+
+/// Bytes of a string that cost one unit of fuel, as `minijinja` charges its own filters.
+const BYTES_PER_FUEL: usize = 64;
 
 const NAME: &str = "chat_template";
 
@@ -56,6 +67,19 @@ pub(crate) enum TemplateError {
     /// It does not work.
     #[error("the model's chat template fails on these messages: {0}")]
     Failed(String),
+    /// The prompt, or a string on the way to it, exceeds [`PROMPT_BYTES_MAX`].
+    #[error(
+        "the model's chat template expands these messages and tools to more than {PROMPT_BYTES_MAX} bytes: shorten them"
+    )]
+    TooLong,
+    /// The template used up [`FUEL_MAX`].
+    #[error(
+        "the model's chat template takes too many steps for these messages and tools: send fewer or shorter ones"
+    )]
+    TooManySteps,
+    /// The caller left, or its timeout passed.
+    #[error("the request was cancelled while its chat template ran")]
+    Cancelled,
 }
 
 impl ChatTemplate {
@@ -66,7 +90,8 @@ impl ChatTemplate {
         let syntax = SyntaxConfig::builder().trim_blocks(true).lstrip_blocks(true).build();
         environment.set_syntax(syntax.map_err(|error| error.to_string())?);
         environment.set_undefined_behavior(UndefinedBehavior::Lenient);
-        environment.set_unknown_method_callback(unknown_method_callback);
+        environment.set_fuel(Some(FUEL_MAX));
+        environment.set_unknown_method_callback(python_method);
         environment.add_filter("tojson", json::to_json);
         environment.add_function("raise_exception", refuse);
         let has_developer = source.contains("developer");
@@ -90,7 +115,7 @@ impl ChatTemplate {
     }
 
     /// The text for the model, which ends where its answer begins. `now` is in seconds since 1970, for templates that tell
-    /// the date.
+    /// the date. `is_cancelled` is checked at every write; a template that writes nothing ends with its fuel.
     ///
     /// # Errors
     /// See [`TemplateError`].
@@ -100,6 +125,7 @@ impl ChatTemplate {
         tools: Option<&RawValue>,
         options: &TemplateOptions,
         now: u64,
+        is_cancelled: &dyn Fn() -> bool,
     ) -> Result<String, TemplateError> {
         let failed = |text: &str| TemplateError::Failed(clipped(text, COMPLAINT_CHARS_MAX));
         let messages = messages.iter().map(|message| self.message(message)).collect::<Result<_, _>>();
@@ -114,12 +140,10 @@ impl ChatTemplate {
         };
         let context = Value::from(Serde(&context));
         let template = self.environment.get_template(NAME).map_err(|error| failed(&told(&error)))?;
-        match guarded(|| template.render(context)) {
-            Ok(Ok(text)) => Ok(text),
-            Ok(Err(error)) => match refusal(&error) {
-                Some(words) => Err(TemplateError::Refused(clipped(words, COMPLAINT_CHARS_MAX))),
-                None => Err(failed(&told(&error))),
-            },
+        let mut output = BoundedOutput::new(is_cancelled);
+        match guarded(|| template.render_captured_to(context, &mut output).map(drop)) {
+            Ok(Ok(())) => Ok(output.into_string()),
+            Ok(Err(error)) => Err(known_cause(&error).unwrap_or_else(|| failed(&told(&error)))),
             Err(panic) => Err(failed(&panic)),
         }
     }
@@ -185,12 +209,31 @@ fn refuse(words: String) -> Result<Value, Error> {
 #[error("{0}")]
 struct Refusal(String);
 
-/// The template's own words, where it refused.
-fn refusal(error: &Error) -> Option<&str> {
-    let mut source = std::error::Error::source(error);
+/// Calls a method of Python's strings, lists and maps.
+fn python_method(
+    state: &mut State,
+    value: &Value,
+    method: &str,
+    arguments: &[Value],
+) -> Result<Value, Error> {
+    // The engine charges for results only, and `count` or `find` read a whole string for a number.
+    state.consume_fuel((value.as_str().map_or(0, str::len) / BYTES_PER_FUEL) as u64)?;
+    unknown_method_callback(state, value, method, arguments)
+}
+
+/// Finds the template's own rejection, or the limit that stopped it, among the causes of an error.
+fn known_cause(error: &Error) -> Option<TemplateError> {
+    let mut source: Option<&(dyn std::error::Error + 'static)> = Some(error);
     while let Some(error) = source {
         if let Some(Refusal(words)) = error.downcast_ref() {
-            return Some(words);
+            return Some(TemplateError::Refused(clipped(words, COMPLAINT_CHARS_MAX)));
+        }
+        if error.downcast_ref::<Error>().is_some_and(|error| error.kind() == ErrorKind::OutOfFuel) {
+            return Some(TemplateError::TooManySteps);
+        }
+        let of_output = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        if let Some(limit) = of_output.and_then(|inner| inner.downcast_ref::<TemplateError>()) {
+            return Some(limit.clone());
         }
         source = error.source();
     }
@@ -224,6 +267,8 @@ fn without_generation(source: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
 
     fn rendered(
@@ -237,7 +282,7 @@ mod tests {
             messages.iter().map(|(role, content)| ChatMessage::new(*role, *content)).collect();
         let tools = tools.map(|tools| RawValue::from_string(tools.to_owned()).unwrap());
         let options = serde_json::from_str(r#"{"enable_thinking": false, "messages": "mine"}"#).unwrap();
-        template.render(&messages, tools.as_deref(), &options, 1_798_045_200)
+        template.render(&messages, tools.as_deref(), &options, 1_798_045_200, &|| false)
     }
 
     /// What SmolLM2, and in much the same form Qwen, is published with.
@@ -296,6 +341,66 @@ mod tests {
             rendered(&format!("{roles}{{# developer #}}"), &[("developer", "x")], None).unwrap(),
             "developer"
         );
+    }
+
+    #[test]
+    fn output_and_intermediate_strings_are_bounded() {
+        let nested = format!("{}{}1{}", "[".repeat(100), "1,".repeat(100_000), "]".repeat(100));
+        let long = "x".repeat(PROMPT_BYTES_MAX / 2);
+        for template in [
+            "{{ tools | tojson(indent=4) }}",
+            "{% set unused = tools | tojson(indent=4, sort_keys=true) %}",
+            "{{ [1] | tojson(indent=1000000000000) }}",
+            "{{ messages[0].content }}{{ messages[0].content }}.",
+        ] {
+            let outcome = rendered(template, &[("user", &long)], Some(&nested));
+            assert_eq!(outcome.err(), Some(TemplateError::TooLong), "{template}");
+        }
+        let fits = rendered("{{ messages[0].content }}{{ messages[0].content }}", &[("user", &long)], None);
+        assert_eq!(fits.unwrap().len(), PROMPT_BYTES_MAX);
+    }
+
+    #[test]
+    fn steps_are_bounded_also_where_nothing_is_written() {
+        let long = "x".repeat(1 << 20);
+        let mut messages = vec![("user", ""); 40_000];
+        messages[0].1 = &long;
+        for template in [
+            "{% for a in messages %}{% for b in messages %}{% endfor %}{% endfor %}",
+            "{% for a in messages %}{% set n = messages[0].content.find('y') %}{% endfor %}",
+            "{% for a in messages %}{% set json = messages[0] | tojson %}{% endfor %}",
+            "{{ messages[0].content.replace('x', messages[0].content) }}",
+        ] {
+            assert_eq!(
+                rendered(template, &messages, None).err(),
+                Some(TemplateError::TooManySteps),
+                "{template}"
+            );
+        }
+    }
+
+    #[test]
+    fn long_conversations_are_within_the_limits() {
+        let sentence = "The weld is good. ".repeat(5);
+        assert!(rendered(CHATML, &vec![("user", sentence.as_str()); 30_000], None).unwrap().len() > 3 << 20);
+        // Some templates look through all earlier messages for each one, and some collect the prompt in a variable.
+        let quadratic = "{% set ns = namespace(text='') %}{% for m in messages %}{% for i in range(loop.index0) %}\
+            {% if messages[i].role == 'tool' %}!{% endif %}{% endfor %}{% set ns.text = ns.text + m.content %}\
+            {% endfor %}{{ ns.text }}";
+        assert_eq!(
+            rendered(quadratic, &vec![("user", sentence.as_str()); 1_000], None).unwrap().len(),
+            90_000
+        );
+    }
+
+    #[test]
+    fn a_cancelled_request_stops_its_template_at_the_next_write() {
+        let template = ChatTemplate::new(CHATML, Marks::default()).unwrap();
+        let messages = vec![ChatMessage::new("user", "x"); 1_000];
+        let checks = Cell::new(0);
+        let is_cancelled = || checks.replace(checks.get() + 1) >= 10;
+        let outcome = template.render(&messages, None, &TemplateOptions::new(), 0, &is_cancelled);
+        assert_eq!((outcome, checks.get()), (Err(TemplateError::Cancelled), 11));
     }
 
     #[test]

@@ -296,6 +296,7 @@ async fn requests_that_make_no_sense_are_refused_in_words() {
     for (request, words) in [
         (request(""), "the prompt is empty"),
         (request(&"x".repeat(CONTEXT)), "shorten it"),
+        (request(&"x".repeat(4 << 20)), "has more than 1000 tokens"),
         (GenerateRequest { max_tokens: Some(CONTEXT), ..request("x") }, "has room for 999"),
         (GenerateRequest { max_tokens: Some(0), ..request("x") }, "max_tokens is 0"),
         (GenerateRequest { prompt: chat, ..request("") }, "no chat template"),

@@ -8,6 +8,12 @@ use crate::engine::{clipped, guarded};
 /// Longest complaint of the library that is passed on, in characters.
 const COMPLAINT_CHARS_MAX: usize = 200;
 
+/// Bytes of a long prompt that are tokenised at a time to count it: the library takes 200 times as much memory.
+const CHUNK_BYTES: usize = 32 << 10;
+
+/// Tokens that a cut between two chunks may add to the count, by splitting a word or a special token.
+const TOKENS_PER_CUT_MAX: usize = 64;
+
 /// What stands for bytes that are no whole letter yet.
 const INCOMPLETE: char = '\u{fffd}';
 
@@ -16,6 +22,17 @@ pub(crate) struct TextTokenizer {
     tokenizer: Tokenizer,
     /// `None` where it does not tell the bytes of its tokens.
     spelling: Option<Spelling>,
+}
+
+/// Why a prompt was not tokenised.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum EncodeError {
+    /// Its beginning alone has more tokens than allowed.
+    TooLong,
+    /// The caller left, or its timeout passed.
+    Cancelled,
+    /// The library's error.
+    Failed(String),
 }
 
 impl TextTokenizer {
@@ -41,6 +58,38 @@ impl TextTokenizer {
     /// In the library's words.
     pub(crate) fn encode(&self, text: &str, is_whole: bool) -> Result<Vec<u32>, String> {
         told(guarded(|| Ok(self.tokenizer.encode_fast(text, is_whole)?.get_ids().to_vec())))
+    }
+
+    /// Tokenises a prompt as [`Self::encode`] does, unless it clearly has more than `tokens_max` tokens. The result can
+    /// still have more: the exact limit is the caller's to check.
+    ///
+    /// # Errors
+    /// See [`EncodeError`].
+    pub(crate) fn encode_bounded(
+        &self,
+        text: &str,
+        is_whole: bool,
+        tokens_max: usize,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Vec<u32>, EncodeError> {
+        let encode = |text, is_whole| {
+            if is_cancelled() {
+                return Err(EncodeError::Cancelled);
+            }
+            self.encode(text, is_whole).map_err(EncodeError::Failed)
+        };
+        let mut rest = text;
+        let mut tokens_min = 0;
+        while rest.len() > CHUNK_BYTES {
+            let (chunk, after) = rest.split_at(rest.floor_char_boundary(CHUNK_BYTES));
+            tokens_min += encode(chunk, false)?.len().saturating_sub(TOKENS_PER_CUT_MAX);
+            if tokens_min > tokens_max {
+                return Err(EncodeError::TooLong);
+            }
+            rest = after;
+        }
+        // The tokens of the chunks differ from those of the whole text at the cuts, so they are only counted.
+        encode(text, is_whole)
     }
 
     /// The token that is written so.
@@ -205,7 +254,7 @@ impl Detokenizer {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::collections::BTreeMap;
+    use std::{cell::Cell, collections::BTreeMap};
 
     use super::*;
 
@@ -269,6 +318,23 @@ pub(crate) mod tests {
             ["\u{2581}weld", "<0x0A>", "<0x"].map(|token| sentences.bytes(token)),
             [&b" weld"[..], b"\n", b"<0x"]
         );
+    }
+
+    #[test]
+    fn an_overlong_prompt_is_rejected_after_its_first_chunk() {
+        let chunks = Cell::new(0);
+        let count = || chunks.replace(chunks.get() + 1) == usize::MAX;
+        let outcome = bytes().encode_bounded(&"机".repeat(1 << 20), false, 8192, &count);
+        assert_eq!((outcome, chunks.get()), (Err(EncodeError::TooLong), 1));
+    }
+
+    #[test]
+    fn a_long_prompt_that_just_fits_has_the_tokens_of_the_whole_text() {
+        // Chunks end inside the special token.
+        let text = "<end>".repeat(CHUNK_BYTES) + "<end>";
+        let tokens = bytes().encode_bounded(&text, false, CHUNK_BYTES + 1, &|| false);
+        assert_eq!(tokens, Ok(vec![256; CHUNK_BYTES + 1]));
+        assert_eq!(bytes().encode_bounded(&text, false, usize::MAX, &|| true), Err(EncodeError::Cancelled));
     }
 
     #[test]

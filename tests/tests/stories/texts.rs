@@ -161,6 +161,28 @@ async fn a_short_schema_that_stands_for_gigabytes_is_refused_and_the_next_text_i
 }
 
 #[tokio::test]
+async fn an_overlong_prompt_is_rejected_before_all_of_it_is_tokenised() {
+    let mut floor = Floor::empty(&["talk"]).await;
+    floor.start(Plan::up("press")).await;
+    let mut http = floor.http("press");
+    let chat = |content: &str| json!({"messages": [{"role": "user", "content": content}]}).to_string();
+    eventually("talk chats", PATIENCE, async || {
+        let served =
+            floor.http("press").post("/v1/chat/completions", &[], chat("?").as_bytes()).await.unwrap();
+        if served.status == 200 { Ok(()) } else { Err(served.text()) }
+    })
+    .await;
+
+    let overlong = chat(&"a b ".repeat(1_000_000));
+    let rejected = http.post("/v1/chat/completions", &[], overlong.as_bytes()).await.unwrap();
+    // An exact count would mean that all of it was tokenised.
+    let expected = format!("has more than {CONTEXT} tokens");
+    assert!(rejected.status == 400 && rejected.text().contains(&expected), "{}", rejected.text());
+    let served = http.post("/v1/chat/completions", &[], chat("?").as_bytes()).await.unwrap();
+    assert_eq!(served.status, 200, "{}", served.text());
+}
+
+#[tokio::test]
 async fn json_meets_its_schema_also_when_its_node_dies_in_the_middle() {
     let mut floor = line().await;
     let client = floor.client(&["gateway"]).await;

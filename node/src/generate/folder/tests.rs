@@ -53,8 +53,13 @@ fn a_folder_of_onnx_runtime_genai_is_read_as_it_is() {
     assert_eq!(read.end_tokens, [7, 8, 256]);
     assert_eq!(read.names, TensorNames { past_key: "past.%d.k".to_owned(), ..TensorNames::default() });
     assert_eq!(read.sampling, Sampling { temperature: 0.6, top_k: 50, ..Sampling::default() });
-    let text =
-        read.template.unwrap().render(&[ChatMessage::new("user", "x")], None, &TemplateOptions::new(), 0);
+    let text = read.template.unwrap().render(
+        &[ChatMessage::new("user", "x")],
+        None,
+        &TemplateOptions::new(),
+        0,
+        &|| false,
+    );
     assert_eq!(text, Ok("<end>!".to_owned()));
 }
 
@@ -78,7 +83,9 @@ fn a_folder_of_hugging_face_is_read_as_it_is() {
     assert_eq!((read.end_tokens.as_slice(), read.sampling.temperature), (&[3, 4][..], 0.0));
     let written = |folder: &Folder| {
         let template = folder.read().template.unwrap();
-        template.render(&[ChatMessage::new("user", "x")], None, &TemplateOptions::new(), 0).unwrap()
+        template
+            .render(&[ChatMessage::new("user", "x")], None, &TemplateOptions::new(), 0, &|| false)
+            .unwrap()
     };
     assert_eq!(written(&folder), "d");
 
@@ -139,7 +146,9 @@ fn a_folder_means_the_same_however_its_files_were_saved() {
             folder.put("decoder.onnx", b"x");
             folder.put(name, &bytes);
             let template = folder.read().template.unwrap();
-            let prompt = template.render(&[ChatMessage::new("user", "x")], None, &TemplateOptions::new(), 0);
+            let prompt =
+                template
+                    .render(&[ChatMessage::new("user", "x")], None, &TemplateOptions::new(), 0, &|| false);
             assert_eq!(prompt.as_deref(), Ok("user\nx\nassistant"), "{name} with {variant}");
         }
     }

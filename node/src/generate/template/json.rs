@@ -1,15 +1,24 @@
 //! The filter `tojson`, with the spaces and arguments of Python's `json.dumps`: models were taught to read tools so.
 
-use std::io::{self, Write};
+use std::io::{self, Read as _, Write};
 
-use minijinja::{Error, ErrorKind, Value, value::Kwargs};
-use serde::Serialize as _;
+use minijinja::{Error, ErrorKind, State, Value, value::Kwargs};
+use serde::Serialize;
 use serde_json::{Serializer, ser::Formatter};
+
+use super::output::BoundedOutput;
+
+/// Bytes of JSON that cost one unit of fuel, as in the filter that this one replaces.
+const BYTES_PER_FUEL: usize = 4;
 
 /// `value | tojson(indent=None, ensure_ascii=False, separators=None, sort_keys=False)`.
 #[expect(clippy::needless_pass_by_value, reason = "`minijinja` gives a filter its arguments so")]
-pub(super) fn to_json(value: &Value, indent: Option<usize>, options: Kwargs) -> Result<String, Error> {
-    let wrong = |error: serde_json::Error| Error::new(ErrorKind::InvalidOperation, error.to_string());
+pub(super) fn to_json(
+    state: &State,
+    value: &Value,
+    indent: Option<usize>,
+    options: Kwargs,
+) -> Result<String, Error> {
     let indent = match indent {
         Some(indent) => Some(indent),
         None => options.get::<Option<usize>>("indent")?,
@@ -24,21 +33,31 @@ pub(super) fn to_json(value: &Value, indent: Option<usize>, options: Kwargs) -> 
     let is_ascii = options.get::<Option<bool>>("ensure_ascii")?.unwrap_or(false);
     let is_sorted = options.get::<Option<bool>>("sort_keys")?.unwrap_or(false);
     options.assert_all_used()?;
-    let mut text = Vec::new();
     let format = Python { between, colon, is_ascii, indent, depth: 0, has_value: false };
-    let mut serializer = Serializer::with_formatter(&mut text, format);
-    let written = if is_sorted {
-        serde_json::to_value(value).and_then(|mut value| {
-            value.sort_all_objects();
-            value.serialize(&mut serializer)
-        })
-    } else {
-        value.serialize(&mut serializer)
-    };
-    written.map_err(wrong)?;
-    String::from_utf8(text).map_err(|error| Error::new(ErrorKind::InvalidOperation, error.to_string()))
+    // Unsorted first in any case: sorting copies the value, which is safe only once its size is known to be bounded.
+    let text = serialize(state, value, format.clone())?;
+    if !is_sorted {
+        return Ok(text);
+    }
+    let mut sorted = serde_json::to_value(value).map_err(filter_error)?;
+    sorted.sort_all_objects();
+    serialize(state, &sorted, format)
 }
 
+/// Serialises a value within the size limit of a prompt, and charges the template for the work.
+fn serialize(state: &State, value: &impl Serialize, format: Python) -> Result<String, Error> {
+    let mut output = BoundedOutput::new(&|| false);
+    value.serialize(&mut Serializer::with_formatter(&mut output, format)).map_err(filter_error)?;
+    let text = output.into_string();
+    state.consume_fuel((text.len() / BYTES_PER_FUEL) as u64)?;
+    Ok(text)
+}
+
+fn filter_error(error: serde_json::Error) -> Error {
+    Error::new(ErrorKind::InvalidOperation, error.to_string()).with_source(io::Error::from(error))
+}
+
+#[derive(Clone)]
 struct Python {
     between: String,
     colon: String,
@@ -73,10 +92,11 @@ impl Python {
     }
 
     fn new_line<W: ?Sized + Write>(&self, writer: &mut W) -> io::Result<()> {
-        match self.indent {
-            Some(indent) => write!(writer, "\n{}", " ".repeat(indent * self.depth)),
-            None => Ok(()),
-        }
+        let Some(indent) = self.indent else { return Ok(()) };
+        writer.write_all(b"\n")?;
+        // Streamed, so that the writer's limit applies before any indent is allocated.
+        let spaces = indent.saturating_mul(self.depth) as u64;
+        io::copy(&mut io::repeat(b' ').take(spaces), writer).map(drop)
     }
 }
 
