@@ -1,5 +1,7 @@
 //! How a command finds the running cluster: whom it asks, and as who.
 
+mod retry;
+
 use std::{
     fmt, fs, io,
     net::{IpAddr, SocketAddr},
@@ -77,8 +79,7 @@ impl ConnectArgs {
         }
         let addresses = addresses(&self.connect, &config)?;
         runtime()?.block_on(async {
-            let client =
-                Client::connect(identity, addresses.found).await.map_err(|error| not_connected(&error))?;
+            let client = connect(&identity, &addresses.found).await?;
             let outcome = command(&client).await;
             client.close().await;
             outcome
@@ -94,6 +95,12 @@ pub(crate) struct Ready {
     pub(super) is_named: bool,
     /// Whom to ask.
     pub(super) addresses: Vec<String>,
+}
+
+/// Connects with the first member that responds, and retries while one may only be slow.
+pub(super) async fn connect(identity: &Credentials, addresses: &[String]) -> Result<Client, Failure> {
+    let attempt = async || Client::connect(identity.clone(), addresses).await;
+    retry::retry(retry::RETRY_FOR, attempt).await.map_err(|error| not_connected(&error))
 }
 
 /// A runtime for one command.
@@ -257,8 +264,7 @@ pub(crate) fn members_from_here(config: &Config) -> Result<Vec<MemberRow>, Failu
     let identity = identity_here(config)?;
     let addresses = addresses(&[], config)?;
     runtime()?.block_on(async {
-        let client =
-            Client::connect(identity, addresses.found).await.map_err(|error| not_connected(&error))?;
+        let client = connect(&identity, &addresses.found).await?;
         let list = client.members().await.map_err(|error| not_answered(&error));
         client.close().await;
         Ok(list?.members)
