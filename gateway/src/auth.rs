@@ -4,6 +4,7 @@
 
 mod login;
 mod ring;
+mod scope;
 
 use std::{fmt, hash::BuildHasher as _, net::IpAddr, sync::Arc, time::SystemTime};
 

@@ -26,7 +26,8 @@ use crate::{
     describe,
     errors::known_so_far,
     oip,
-    page::recent::Record,
+    page::recent::{Picture, Record},
+    route::Route,
     shared::{Shared, in_time},
 };
 use table::{Method, Row};
@@ -154,14 +155,17 @@ impl Given {
             Self::Requests(lists) => {
                 let sees_all = shared.allows(caller, Permission::Pictures, None);
                 for list in [&mut lists.requests, &mut lists.errors] {
-                    list.retain(|one| shared.allows(caller, Permission::Statistics, one.model.as_deref()));
+                    // A request that failed before its model was known may have been for any.
+                    list.retain(|one| {
+                        one.model.as_deref().map_or(!caller.is_scoped(), |model| caller.sees_model(model))
+                    });
                     // The words of an error can repeat what was sent.
                     list.iter_mut().filter(|_| !sees_all).for_each(|one| one.message = None);
                 }
             }
-            // Of one model, which was asked for by its name, or of the cluster.
+            Self::Members(list) => caller.redact_members(list),
+            // Of one model, which was checked when the call was read, or without any model's name.
             Self::Model(_)
-            | Self::Members(_)
             | Self::Status(_)
             | Self::Health(_)
             | Self::Change(_)
@@ -218,7 +222,7 @@ pub(crate) fn read(
         Method::RequestsGet => {
             let ById { id } = params.read()?;
             may(shared, caller, row, None)?;
-            return Ok(RpcCall::Ready(Box::new(Given::Kept(kept(shared, &id)?))));
+            return Ok(RpcCall::Ready(Box::new(Given::Kept(kept(shared, caller, &id)?))));
         }
         Method::Member(order) => {
             let OfMember { node } = params.read()?;
@@ -296,9 +300,13 @@ impl Work {
     }
 }
 
-/// A request whose picture is kept.
-fn kept(shared: &Shared, id: &str) -> Result<KeptRequest, Fault> {
-    let picture = shared.recent.picture(id).ok_or_else(|| {
+/// Finds a request whose image is kept. One for a model outside the caller's scope looks like one that is not kept.
+fn kept(shared: &Shared, caller: &Caller, id: &str) -> Result<KeptRequest, Fault> {
+    let is_visible = |picture: &Picture| {
+        let route = Route::find(&http::Method::POST, &picture.path).ok();
+        route.as_ref().and_then(Route::model).map_or(!caller.is_scoped(), |model| caller.sees_model(model))
+    };
+    let picture = shared.recent.picture(id, is_visible).ok_or_else(|| {
         let text = "params: id: the picture of this request is not kept here: the setting gateway.recent says how many are";
         Fault::new(FaultCode::InvalidParams, text)
     })?;

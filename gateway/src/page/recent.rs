@@ -175,9 +175,9 @@ impl Recent {
         (shown(&lists.good), shown(&lists.failed))
     }
 
-    /// The picture of the request with this id.
-    pub(crate) fn picture(&self, id: &str) -> Option<Picture> {
-        self.lists().pictures.iter().find(|picture| picture.id == id).cloned()
+    /// Finds the latest visible image with this request id. Clients choose the ids, so several can have the same.
+    pub(crate) fn picture(&self, id: &str, is_visible: impl Fn(&Picture) -> bool) -> Option<Picture> {
+        self.lists().pictures.iter().find(|picture| picture.id == id && is_visible(picture)).cloned()
     }
 }
 
@@ -228,12 +228,13 @@ mod tests {
             recent
                 .keep(Picture { id: id.to_string(), path: String::new(), image, answer: String::new() }, max);
         };
+        let is_kept = |id| recent.picture(id, |_| true).is_some();
         (0..5).for_each(|id| keep(id, 10, 3));
         recent.add(record(4, 200));
-        assert!(recent.picture("1").is_none() && recent.picture("2").is_some() && recent.show(0).0[0].kept);
+        assert!(!is_kept("1") && is_kept("2") && recent.show(0).0[0].kept);
         keep(5, PICTURES_BYTES_MAX, 3);
-        assert!(recent.picture("4").is_none() && recent.picture("5").is_some());
+        assert!(!is_kept("4") && is_kept("5"));
         keep(6, PICTURES_BYTES_MAX + 1, 3);
-        assert!(recent.picture("5").is_none() && recent.picture("6").is_none(), "one that fits nowhere");
+        assert!(!is_kept("5") && !is_kept("6"), "one that fits nowhere");
     }
 }

@@ -37,7 +37,7 @@ impl Asker<'_> {
         }
         // Where the call names no model, its caller may still not use the one that is found.
         may(shared, self.caller, row, model.as_deref())?;
-        let models = cluster.models();
+        let models = self.caller.visible_models(cluster.models());
         let found = generation::find(&models, model.as_deref(), version.as_deref())?;
         let model = found.0.name.clone();
         logged.is_for(model.as_str());

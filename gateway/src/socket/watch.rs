@@ -3,8 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lineside_wire::{Fault, gateway_method, method};
-use serde::Serialize;
+use lineside_wire::{ActivityResult, Fault, gateway_method, method};
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -13,7 +14,7 @@ use crate::{
     auth::Caller,
     jobs::feed::Feed,
     jsonrpc::{self, ErrorObject},
-    page::feed::{Snapshot, Told},
+    page::feed::{self, Snapshot, Told},
     rpc::{
         self,
         table::{self, JOBS_SUBSCRIBE, Wire},
@@ -57,6 +58,37 @@ struct News<T> {
     error: Option<ErrorObject>,
 }
 
+/// An update for the web UI. Its parts are serialised once for all callers, so a scoped key gets a redacted copy.
+#[derive(Serialize)]
+#[serde(untagged)]
+enum PageNews {
+    Complete(feed::News),
+    Redacted(Value),
+}
+
+impl PageNews {
+    fn new(news: feed::News, caller: &Caller) -> Self {
+        if !caller.is_scoped() {
+            return Self::Complete(news);
+        }
+        let mut news = json!(news);
+        // Activity outlives its model, so it can name one that the list of models no longer has.
+        redact(&mut news, "activity", |activity: &mut ActivityResult| {
+            activity.models.retain(|model| caller.sees_model(model.name.as_str()));
+        });
+        Self::Redacted(news)
+    }
+}
+
+/// Edits one field of an update, if it is present. A field that is no `T` becomes null.
+fn redact<T: Serialize + DeserializeOwned>(news: &mut Value, field: &str, edit: impl FnOnce(&mut T)) {
+    let Some(value) = news.get_mut(field) else { return };
+    if let Ok(mut part) = serde_json::from_value(value.take()) {
+        edit(&mut part);
+        *value = json!(part);
+    }
+}
+
 impl Session {
     /// Tells the news until the client or the gateway ends it.
     pub(super) async fn watch(&self, watch: Watch) {
@@ -83,7 +115,11 @@ impl Session {
             let Ok(place) = self.outbox.reserve().await else { return };
             changes.mark_unchanged();
             let gateway = &self.asking.gateway;
-            let allowed = self.watcher(method::CLUSTER_WATCH).map(|_| gateway.cluster.members());
+            let allowed = self.watcher(method::CLUSTER_WATCH).map(|caller| {
+                let mut members = gateway.cluster.members();
+                caller.redact_members(&mut members);
+                members
+            });
             match self.news(number, seq, allowed) {
                 Ok((out, goes_on)) => {
                     place.send(out);
@@ -111,7 +147,8 @@ impl Session {
             if let Some(snapshot) = snapshot {
                 let shared = &self.asking.gateway.shared;
                 let caller = self.watcher(gateway_method::GATEWAY_WATCH);
-                let news = caller.map(|caller| snapshot.news(shared, &caller, &mut told));
+                let news =
+                    caller.map(|caller| PageNews::new(snapshot.news(shared, &caller, &mut told), &caller));
                 match self.news(number, seq, news) {
                     Ok((out, goes_on)) => {
                         place.send(out);

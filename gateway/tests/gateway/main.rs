@@ -34,6 +34,7 @@ mod push;
 mod quic;
 mod repository;
 mod schema;
+mod scope;
 mod socket;
 mod spec;
 mod statistics;
