@@ -21,7 +21,7 @@ class RememberedPorts:
     def __init__(self, product: Product) -> None:
         self.file = product.data / "state/members"
         rows = [line.split() for line in self.file.read_text().splitlines()[1:]]
-        self.ports = {node: int(address.rsplit(":", 1)[1]) for node, address in rows}
+        self.ports = {node: int(address.rsplit(":", 1)[1]) for node, address, *_ in rows}
         self.held: dict[int, socket.socket] = {}
         self.kept = self.file.with_name("members.released")
         shutil.copy(self.file, self.kept)

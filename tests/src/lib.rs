@@ -43,5 +43,5 @@ pub use outsider::Outsider;
 pub use packet::{Life, Packet, Standing};
 pub use plan::Plan;
 pub use record::Record;
-pub use released::released;
+pub use released::{Release, released};
 pub use wait::{PATIENCE, eventually};

@@ -1,11 +1,11 @@
 //! Old and new members in one cluster, as in an upgrade of one machine after another: nobody who asks notices.
 //!
-//! These stories need the executable of a release; see [`released`] for where it is looked for. Without one they are left
-//! out. Continuous integration has it.
+//! These tests need the executables of the releases; see [`Release::binary`] for where they are looked for. Without one
+//! its tests are skipped, and fail under continuous integration.
 
 use std::path::Path;
 
-use lineside_tests::{Floor, Load, PATIENCE, Plan, released};
+use lineside_tests::{Floor, Load, PATIENCE, Plan, Release};
 
 use crate::draining::{TwoGateways, takes_its_part};
 
@@ -53,21 +53,39 @@ impl Upgrade {
     }
 }
 
-#[tokio::test]
-async fn an_upgrade_that_begins_with_the_nodes_costs_no_request() {
-    let Some(release) = released() else { return };
+async fn upgrade_nodes_first(release: Release) {
+    let Some(release) = release.binary() else { return };
     let mut upgrade = Upgrade::begin(release).await;
     upgrade.replace(&NODES, None).await;
     upgrade.replace(&GATEWAYS, None).await;
     upgrade.end().await;
 }
 
-#[tokio::test]
-async fn an_upgrade_that_begins_with_the_gateways_costs_no_request_and_neither_does_the_way_back() {
-    let Some(release) = released() else { return };
+async fn upgrade_gateways_first_and_roll_back(release: Release) {
+    let Some(release) = release.binary() else { return };
     let mut upgrade = Upgrade::begin(release).await;
     upgrade.replace(&GATEWAYS, None).await;
     upgrade.replace(&NODES, None).await;
     upgrade.replace(&["weld", "gate"], Some(release)).await;
     upgrade.end().await;
+}
+
+#[tokio::test]
+async fn an_upgrade_from_the_first_release_that_begins_with_the_nodes_costs_no_request() {
+    upgrade_nodes_first(Release::First).await;
+}
+
+#[tokio::test]
+async fn an_upgrade_from_the_first_release_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
+    upgrade_gateways_first_and_roll_back(Release::First).await;
+}
+
+#[tokio::test]
+async fn an_upgrade_from_the_second_release_that_begins_with_the_nodes_costs_no_request() {
+    upgrade_nodes_first(Release::Second).await;
+}
+
+#[tokio::test]
+async fn an_upgrade_from_the_second_release_that_begins_with_the_gateways_and_its_rollback_cost_no_request() {
+    upgrade_gateways_first_and_roll_back(Release::Second).await;
 }
