@@ -32,6 +32,7 @@ test:
 # Whole clusters in virtual time, a seed each: as many as you like, e.g. `just simulate 0..100000`.
 simulate seeds="0..20000":
     LINESIDE_SIM_SEEDS={{seeds}} cargo test -p lineside-tests --test simulation whatever -- --nocapture
+    LINESIDE_SIM_SEEDS={{seeds}} cargo test -p lineside-copies --lib whatever
 
 # One of them, told in full.
 simulate-one seed:

@@ -161,7 +161,14 @@ async fn push(admin: &Client, megabytes: usize) -> anyhow::Result<ModelVersion> 
     let files = [("version/model.onnx", model), ("version/ballast", ballast)];
     let files = BTreeMap::from(files.map(|(path, file)| (path.to_owned(), file)));
     let manifest = Arc::new(Manifest::of_files(&files)?);
-    let push = Push { name: COPIED.parse()?, version: None, by: None, manifest, files: Arc::new(files) };
+    let push = Push {
+        validate: false,
+        name: COPIED.parse()?,
+        version: None,
+        by: None,
+        manifest,
+        files: Arc::new(files),
+    };
     let press = row(admin, PRESS).await?;
     let to = Destination { node: press.node, address: press.address };
     Ok(Box::pin(push.send(admin.pool().transport(), to, |_| ())).await?.version)
@@ -230,7 +237,7 @@ async fn loaded(admin: &Client, version: ModelVersion) -> anyhow::Result<()> {
 
 async fn remove(admin: &Client, version: ModelVersion) -> anyhow::Result<()> {
     let press = row(admin, PRESS).await?.node;
-    let params = RemoveParams { name: COPIED.parse()?, version: Some(version), restore: false };
+    let params = RemoveParams { name: COPIED.parse()?, version: Some(version), restore: false, all: false };
     admin.ask_member::<_, RemoveResult>(press, method::MODELS_REMOVE, &params).await?;
     Ok(())
 }

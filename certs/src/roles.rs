@@ -23,12 +23,15 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::MODELS_LOAD, &[Node, Gateway, Admin]),
     (method::MODELS_UNLOAD, &[Node, Gateway, Admin]),
     // What is in a model is its owner's: nobody gets the files but those that run them, and who looks after them.
-    (method::MODELS_MANIFEST, &[Node, Admin]),
+    // A gateway gets only the files that a push by HTTP inherits: checked where it is served.
+    (method::MODELS_MANIFEST, &[Node, Gateway, Admin]),
     (method::MODELS_PIECES, &[Node, Admin]),
-    (method::MODELS_PIECE, &[Node, Admin]),
+    (method::MODELS_PIECE, &[Node, Gateway, Admin]),
     (method::MODELS_OFFER, &[Node, Gateway, Admin]),
     (method::MODELS_PUT, &[Node, Gateway, Admin]),
     (method::MODELS_REMOVE, &[Node, Gateway, Admin]),
+    (method::MODELS_ROLLBACK, &[Node, Gateway, Admin]),
+    (method::MODELS_DESIRED, &[Node, Gateway, Admin]),
     (method::MODELS_ROLLOUT, &[Node, Gateway, Admin]),
     (method::JOBS_SUBMIT, EVERYBODY),
     (method::JOBS_GET, EVERYBODY),

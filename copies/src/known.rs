@@ -13,6 +13,8 @@ use lineside_disk::{self as disk, SECRET_MODE};
 use lineside_wire::{COPIES_MAX, ContentHash, ModelCopy, ModelName, ModelRemoval, ModelVersion, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::{DesiredState, desired::FIRST_COUNTER};
+
 /// The file, beside the copies.
 const FILE: &str = "known.json";
 
@@ -57,6 +59,9 @@ pub struct KnownVersion {
     /// Whether somebody has deleted it here: it is not copied back.
     #[serde(default)]
     pub deleted: bool,
+    /// The model's counter at the deletion. A later push of the version, or a rollback to it, has it copied back.
+    #[serde(default)]
+    pub(crate) deleted_at: u64,
 }
 
 impl KnownVersion {
@@ -121,6 +126,7 @@ impl KnownModels {
             file: file.to_owned(),
             stamp: stamp_of(file),
             deleted: false,
+            deleted_at: 0,
         };
         let known = match at.map(|at| self.versions.remove(at)) {
             Some(known) if known.manifest == manifest => {
@@ -152,7 +158,11 @@ impl KnownModels {
 
     /// Looks which files are gone of those that do not serve any more. Whoever deletes a file here does not want it back
     /// from the others.
-    pub fn look_for_deleted(&mut self, serving: &BTreeSet<(ModelName, ModelVersion)>) {
+    pub fn look_for_deleted(
+        &mut self,
+        serving: &BTreeSet<(ModelName, ModelVersion)>,
+        desired: &DesiredState,
+    ) {
         for known in self.versions.iter_mut().filter(|known| !known.deleted) {
             let is_serving = serving.contains(&(known.name.clone(), known.version));
             // Without the directory above, a disk is missing, and not a file.
@@ -165,7 +175,7 @@ impl KnownModels {
                     model = %known.name, version = %known.version,
                     "deleted here: it serves on where the others have it; `lineside models rm` removes it everywhere"
                 );
-                known.deleted = true;
+                (known.deleted, known.deleted_at) = (true, desired.counter(&known.name));
             }
         }
     }
@@ -225,9 +235,11 @@ impl KnownModels {
 
     /// Whether somebody has deleted this content here by hand.
     #[must_use]
-    pub fn is_deleted(&self, copy: &ModelCopy) -> bool {
+    pub fn is_deleted(&self, copy: &ModelCopy, desired: &DesiredState) -> bool {
+        let counter = desired.entry(&copy.name, copy.version).map_or(0, |entry| entry.revision.counter);
         self.versions.iter().any(|known| {
             known.deleted
+                && counter <= known.deleted_at.max(FIRST_COUNTER)
                 && known.name == copy.name
                 && known.version == copy.version
                 && known.manifest == copy.manifest
@@ -285,11 +297,11 @@ mod tests {
         let mut known = KnownModels::default();
         let name: ModelName = WELD.parse().unwrap();
         known.found((&name, ModelVersion(1), hash_of(b"a"), &file), [].iter(), node_id("own"), 1);
-        known.look_for_deleted(&BTreeSet::new());
+        known.look_for_deleted(&BTreeSet::new(), &DesiredState::default());
         assert!(!known.versions[0].deleted);
         std::fs::remove_file(&file).unwrap();
-        known.look_for_deleted(&BTreeSet::new());
-        assert!(known.is_deleted(&copy(WELD, 1, "a", "press", 1)));
+        known.look_for_deleted(&BTreeSet::new(), &DesiredState::default());
+        assert!(known.is_deleted(&copy(WELD, 1, "a", "press", 1), &DesiredState::default()));
         known.save(home.path()).unwrap();
         assert_eq!(KnownModels::load(home.path()), known);
     }

@@ -1,20 +1,29 @@
 //! Model versions that members copy from each other.
 //!
 //! ```text
-//! what all members say of their models ─► plan: what to fetch, serve, withhold, delete
+//! commands, the repository's files, other members ─► desired state: per model, which versions may serve, with which content
+//!                                           │
+//! what all members say of their models ─► plan: what to fetch, serve, delete
 //!                                           │ one version at a time
 //!                                           ▼
 //!   manifest (files, pieces, hashes) ─► fetch: which piece from whom ─► store: checked, written, renamed when whole
 //! ```
 //!
 //! A version is named by the hash of its manifest: members with the same hash have the same files, and whoever has a piece
-//! of it can give it away. [`plan`], [`place`], [`Scaler`], [`Fetch`] and [`Pace`] are pure. [`Store`] blocks, and is
+//! of it can give it away. [`DesiredState`], [`plan`], [`place`], [`Scaler`], [`Fetch`] and [`Pace`] are pure. [`Store`] blocks, and is
 //! called on threads of its own.
 //!
 //! This crate knows no socket, no HTTP and no ONNX Runtime.
 
+mod commands;
+mod desired;
+mod differences;
 mod fetch;
+mod inherit;
+mod inventory;
 mod known;
+mod legacy;
+mod local;
 mod manifest;
 mod pace;
 mod placement;
@@ -24,11 +33,17 @@ mod scaling;
 mod simulation;
 mod store;
 
+pub use commands::Commands;
+pub use desired::{Author, Change, DESIRED_MODELS_MAX, DesiredState};
+pub use differences::Differences;
 pub use fetch::{Fetch, PieceRequest};
+pub use inherit::{inherited, is_inheritable};
+pub use inventory::Inventory;
 pub use known::{KnownModels, KnownVersion};
+pub use local::{LocalFiles, RepositoryFile};
 pub use manifest::{InvalidManifest, Manifest, Piece};
 pub use pace::Pace;
 pub use placement::{Machine, Placement, asked_copies, place};
-pub use plan::{Conflict, ListedMember, Own, Plan, Wanted, plan};
+pub use plan::{Conflict, ListedMember, Own, Plan, Wanted, is_removed, plan};
 pub use scaling::{ModelLoad, Scaler, Spread};
 pub use store::{PartialCopy, Store, StoreError, StoredCopy, read_piece};

@@ -66,6 +66,14 @@ pub struct Piece<'a> {
     pub hash: ContentHash,
 }
 
+impl Piece<'_> {
+    /// Whether these are its bytes.
+    #[must_use]
+    pub fn matches(&self, bytes: &[u8]) -> bool {
+        bytes.len() == self.bytes && hash_of(bytes) == self.hash
+    }
+}
+
 impl Manifest {
     /// Reads files and hashes their pieces. Blocks, for as long as all of them take to read.
     ///

@@ -4,9 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use lineside_wire::{ModelCopy, ModelName, ModelVersion, NodeId, SharedModels};
+use lineside_wire::{ModelCopy, ModelName, ModelVersion, NodeId, SharedModels, VersionState};
 
-use crate::{KnownModels, Machine, Placement, place, placement::memory_besides};
+use crate::{
+    DesiredState, KnownModels, Machine, Placement, legacy::is_restored, place, placement::memory_besides,
+};
 
 /// A member as the others know it.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +30,8 @@ pub struct Own<'a> {
     pub copies: &'a [ModelCopy],
     /// What it remembers.
     pub known: &'a KnownModels,
+    /// Which versions may serve, and with which content.
+    pub desired: &'a DesiredState,
     /// What an operator says of the machine.
     pub labels: &'a BTreeMap<String, String>,
     /// Memory for models, in bytes; 0 does not limit them.
@@ -47,8 +51,6 @@ pub struct Plan {
     pub serve: Vec<ModelCopy>,
     /// Copies that nobody needs any more.
     pub discard: Vec<ModelCopy>,
-    /// What a person put into the repository here and was removed from the cluster: it does not serve.
-    pub withhold: Vec<ModelCopy>,
     /// Versions with another content here than elsewhere.
     pub conflicts: Vec<Conflict>,
     /// What is not fetched because there is no memory for it.
@@ -123,10 +125,18 @@ impl<'a> View<'a> {
         let whole =
             present.iter().flat_map(|member| member.shared.copies.iter().filter(|copy| !copy.partial));
         let mut contents: BTreeMap<VersionKey, Vec<&ModelCopy>> = BTreeMap::new();
-        for copy in own.copies.iter().chain(whole).filter(|copy| !is_removed(&own, copy)) {
+        for copy in own.copies.iter().chain(whole).filter(|copy| own.may_serve(copy)) {
             contents.entry(key(copy)).or_default().push(copy);
         }
-        let winner = |(version, copies): (&VersionKey, &Vec<_>)| Some((version.clone(), choose(copies)?));
+        let winner = |(version, copies): (&VersionKey, &Vec<&'a ModelCopy>)| {
+            let entry = own.desired.entry(&version.0, version.1);
+            let manifest = entry.and_then(|entry| entry.manifest);
+            let desired: Vec<_> =
+                copies.iter().copied().filter(|copy| Some(copy.manifest) == manifest).collect();
+            // While nobody who is present has the desired content, all agree on another one, unless those were removed.
+            let other = || choose(copies).filter(|_| entry.is_none_or(|entry| entry.cleared == 0));
+            Some((version.clone(), choose(&desired).or_else(other)?))
+        };
         let winners = contents.iter().filter_map(winner).collect();
         let others = present.iter().map(|member| Machine { node: member.node, shared: member.shared });
         let machines = others.chain([Machine { node: own.node, shared }]).collect();
@@ -136,9 +146,11 @@ impl<'a> View<'a> {
     /// What becomes of a version that is here.
     fn judge(&self, copy: &ModelCopy, plan: &mut Plan) {
         let own = &self.own;
-        if is_removed(own, copy) {
-            let place = if copy.by_hand { &mut plan.withhold } else { &mut plan.discard };
-            place.push(copy.clone());
+        if !own.may_serve(copy) {
+            // A version that was rolled back keeps its files, and an operator's file is never deleted.
+            if !copy.by_hand && is_removed(own.desired, own.known, copy) {
+                plan.discard.push(copy.clone());
+            }
             return;
         }
         let winner = self.winners.get(&key(copy)).copied();
@@ -208,10 +220,10 @@ impl<'a> View<'a> {
     /// Whether a version serves elsewhere and could here. One that is only kept somewhere stays there.
     fn is_missing(&self, (version, winner): (&VersionKey, &&ModelCopy)) -> bool {
         let mut here = self.own.copies.iter().filter(|copy| key(copy) == *version);
-        let is_here = here
-            .any(|copy| copy.manifest == winner.manifest || (copy.by_hand && !is_removed(&self.own, copy)));
+        let is_here =
+            here.any(|copy| copy.manifest == winner.manifest || (copy.by_hand && self.own.may_serve(copy)));
         let mut same = self.contents[version].iter().filter(|copy| copy.manifest == winner.manifest);
-        !is_here && same.any(|copy| copy.serves) && !self.own.known.is_deleted(winner)
+        !is_here && same.any(|copy| copy.serves) && !self.own.known.is_deleted(winner, self.own.desired)
     }
 
     /// The others that have this content, whole or in part.
@@ -222,8 +234,30 @@ impl<'a> View<'a> {
     }
 }
 
-fn is_removed(own: &Own<'_>, copy: &ModelCopy) -> bool {
-    own.known.removal(&copy.name, copy.version, copy.manifest).is_some()
+impl Own<'_> {
+    fn may_serve(&self, copy: &ModelCopy) -> bool {
+        self.desired.state(&copy.name, copy.version) == VersionState::Active
+            && !is_removed(self.desired, self.known, copy)
+    }
+}
+
+/// Whether a content was removed from the cluster: by the desired state, or by a member of an earlier release.
+#[must_use]
+pub fn is_removed(desired: &DesiredState, known: &KnownModels, copy: &ModelCopy) -> bool {
+    let legacy = known.removal(&copy.name, copy.version, copy.manifest);
+    let Some(entry) = desired.entry(&copy.name, copy.version) else { return legacy.is_some() };
+    match entry.state {
+        VersionState::Removed => true,
+        // Earlier releases know a rollback as a removal, and pass that on.
+        VersionState::RolledBack => false,
+        // A machine that was off must not bring back what the version was before its removal. An operator's own file may
+        // be newer than that, and the member that has it decides.
+        VersionState::Active => {
+            let is_earlier =
+                entry.cleared > 0 && entry.manifest.is_some_and(|desired| desired != copy.manifest);
+            (is_earlier && !copy.by_hand) || legacy.is_some_and(|removal| !is_restored(&entry, removal))
+        }
+    }
 }
 
 /// Copies of versions that nobody serves any more, but for the newest of each model. What was brought in here stays: it may be
@@ -233,13 +267,12 @@ fn old_versions<'a>(own: &Own<'a>, contents: &BTreeMap<VersionKey, Vec<&ModelCop
         contents.get(version).is_some_and(|copies| copies.iter().any(|copy| copy.serves))
     };
     let is_replaced = |copy: &ModelCopy| {
-        let mut newer =
-            contents.keys().filter(|(name, version)| *name == copy.name && copy.version < *version);
-        newer.any(serves)
+        let from_here = contents.range(key(copy)..).map(|(version, _)| version);
+        from_here.take_while(|(name, _)| *name == copy.name).any(serves)
     };
     let mut old: BTreeMap<&ModelName, Vec<&ModelCopy>> = BTreeMap::new();
     for copy in own.copies.iter().filter(|copy| !copy.by_hand && !copy.partial && !serves(&key(copy))) {
-        if own.is_settled && is_replaced(copy) && contents.contains_key(&key(copy)) {
+        if own.is_settled && is_replaced(copy) && !is_removed(own.desired, own.known, copy) {
             old.entry(&copy.name).or_default().push(copy);
         }
     }
@@ -267,9 +300,10 @@ fn is_surplus(copy: &ModelCopy, own: NodeId, machines: &[Machine<'_>]) -> bool {
     first.is_some_and(&serves) && chosen.all(serves)
 }
 
-/// Which of several contents of a version counts: of each member that brought some in, the last one; of these, the one whose
+/// Which of several contents of a version counts where the desired state does not say, as on members of earlier releases:
+/// of each member that brought some in, the last one; of these, the one whose
 /// version came first. So a person replaces a file where it came from, and nobody else's push takes its place.
-fn choose<'a>(copies: &[&'a ModelCopy]) -> Option<&'a ModelCopy> {
+pub(crate) fn choose<'a>(copies: &[&'a ModelCopy]) -> Option<&'a ModelCopy> {
     let mut newest: BTreeMap<NodeId, &ModelCopy> = BTreeMap::new();
     for copy in copies {
         let rank = |copy: &ModelCopy| (copy.changed_ms, copy.manifest);
@@ -318,6 +352,7 @@ pub(crate) mod tests {
         others: Vec<(&'static str, SharedModels)>,
         own: Vec<ModelCopy>,
         known: KnownModels,
+        desired: DesiredState,
         memory_bytes: u64,
     }
 
@@ -326,7 +361,13 @@ pub(crate) mod tests {
             let shares =
                 |copies: &[ModelCopy]| SharedModels { copies: copies.to_vec(), ..SharedModels::default() };
             let others = others.iter().map(|(name, copies)| (*name, shares(copies))).collect();
-            Self { others, own: own.to_vec(), known: KnownModels::default(), memory_bytes: 0 }
+            Self {
+                others,
+                own: own.to_vec(),
+                known: KnownModels::default(),
+                desired: DesiredState::default(),
+                memory_bytes: 0,
+            }
         }
 
         fn plan(&self) -> Plan {
@@ -340,6 +381,7 @@ pub(crate) mod tests {
                 node: node_id("own"),
                 copies: own,
                 known,
+                desired: &self.desired,
                 labels: &BTreeMap::new(),
                 memory_bytes: *memory_bytes,
                 is_settled: true,
@@ -371,7 +413,7 @@ pub(crate) mod tests {
         let own = by_hand(copy("weld", 1, "mine", "own", 200));
         let theirs = by_hand(copy("weld", 1, "theirs", "press", 100));
         let plan = Cluster::of(&[("press", from_ref(&theirs))], from_ref(&own)).plan();
-        assert!(plan.fetch.is_empty() && plan.discard.is_empty() && plan.withhold.is_empty());
+        assert!(plan.fetch.is_empty() && plan.discard.is_empty());
         assert_eq!(plan.conflicts, [Conflict { here: own, elsewhere: theirs }]);
     }
 
@@ -431,10 +473,10 @@ pub(crate) mod tests {
         let plan = cluster.plan();
         assert_eq!((plan.discard.len(), plan.fetch.len(), plan.serve.len()), (1, 0, 0));
         cluster.own = vec![by_hand(copied)];
-        let plan = cluster.plan();
-        assert_eq!((plan.withhold.len(), plan.discard.len()), (1, 0));
+        assert_eq!(cluster.plan(), Plan::default());
         cluster.known.removals[0].restored = true;
-        assert!(cluster.plan().withhold.is_empty());
+        cluster.own.clear();
+        assert_eq!(cluster.fetches(), [("weld".to_owned(), 1)]);
     }
 
     #[test]

@@ -1,236 +1,428 @@
-//! Thousands of clusters that lose machines, split, push, replace and remove models: whatever happens, what a person put
-//! somewhere stays, a split takes nothing away, and when it is over all come to rest with what they shall have.
+//! Clusters whose operators push, replace, delete, roll back and remove models while machines are off, join and split.
+//!
+//! The invariant: once things are quiet, all machines give the same response for a model and report no problem. Only a local
+//! file may override that, and then its machine reports it. Besides, an operator's file is never deleted, a split takes no
+//! replica away, and a command given in a quiet cluster has its effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lineside_wire::{ContentHash, ModelCopy, ModelRemoval, NodeId, SharedModels, testing::node_id};
-use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use lineside_wire::{
+    ContentHash, DesiredVersion, ModelCopy, ModelName, ModelVersion, NodeId, RemoveParams, Severity,
+    SharedModels, testing::node_id,
+};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
-use crate::{KnownModels, ListedMember, Machine, Own, Plan, place, plan, plan::tests::copy};
+use crate::{
+    Author, Commands, DesiredState, Differences, Inventory, KnownModels, ListedMember, LocalFiles, Own,
+    RepositoryFile, is_removed, manifest::hash_of, plan, plan::tests::copy,
+};
 
-const SEEDS: u64 = 3000;
-const EVENTS: usize = 12;
-const MODELS: usize = 3;
+/// Seeds of an ordinary test run; `just simulate` runs more.
+const SEEDS: &str = "0..600";
+const EVENTS: usize = 14;
+const MODELS: [&str; 2] = ["seam", "weld"];
 
+type Response = Option<(ModelVersion, ContentHash)>;
+
+/// A member's catalog and loader, without disk and network.
 #[derive(Clone, Default)]
-struct Node {
-    copies: Vec<ModelCopy>,
+struct TestNode {
+    /// The operator's files.
+    repository: BTreeMap<(ModelName, ModelVersion), ContentHash>,
+    replicas: Vec<ModelCopy>,
+    /// The replicas that the last plan handed to the loader.
+    servable: Vec<ModelCopy>,
+    desired: DesiredState,
+    files: LocalFiles,
     known: KnownModels,
+    shared: SharedModels,
+    problems: Vec<String>,
     is_off: bool,
     /// Machines of one side see each other.
     side: bool,
+    /// Clocks are up to a day apart.
+    clock_offset_ms: u64,
 }
 
-struct Cluster {
-    rng: StdRng,
-    nodes: BTreeMap<NodeId, Node>,
-    /// What people put somewhere.
-    by_hand: BTreeSet<(NodeId, ContentHash)>,
-    now_ms: u64,
-    contents: u64,
-}
-
-impl Cluster {
-    fn of(seed: u64) -> Self {
-        let mut rng = StdRng::seed_from_u64(seed);
-        let count = rng.random_range(2..9);
-        let nodes = (0..count).map(|n| (node_id(&format!("machine-{n}")), Node::default())).collect();
-        Self { rng, nodes, by_hand: BTreeSet::new(), now_ms: 1, contents: 0 }
+impl TestNode {
+    /// The loader serves the highest version that it is given, and prefers the repository's file.
+    fn response(&self, name: &ModelName) -> Response {
+        let by_hand = self.repository.iter().filter(|((of, version), _)| {
+            of == name && self.files.withheld(&self.desired, name, *version).is_none()
+        });
+        let by_hand = by_hand.map(|((_, version), content)| (*version, true, *content));
+        let replicas = self.servable.iter().filter(|replica| replica.name == *name);
+        let replicas = replicas.map(|replica| (replica.version, false, replica.manifest));
+        by_hand.chain(replicas).max().map(|(version, _, content)| (version, content))
     }
 
-    fn any(&mut self) -> NodeId {
-        let at = self.rng.random_range(0..self.nodes.len());
-        *self.nodes.keys().nth(at).unwrap()
-    }
-
-    fn happens(&mut self) {
-        self.now_ms += 1000;
-        let node = self.any();
-        let name = format!("model-{}", self.rng.random_range(0..MODELS));
-        match self.rng.random_range(0..8) {
-            0 => self.nodes.get_mut(&node).unwrap().is_off ^= true,
-            1 => {
-                for other in self.nodes.values_mut() {
-                    other.side = self.rng.random();
-                }
-            }
-            2 => self.nodes.values_mut().for_each(|node| node.side = false),
-            3 => self.removes(node, &name),
-            _ => self.puts(node, &name),
-        }
-    }
-
-    /// A person puts a file somewhere, or replaces one, or pushes one.
-    fn puts(&mut self, node: NodeId, name: &str) {
-        self.contents += 1;
-        let (now, content) = (self.now_ms, format!("content {}", self.contents));
-        let (version, copies, by_hand) =
-            (self.rng.random_range(1..3), self.rng.random_range(0..4), self.rng.random());
-        let machine = self.nodes.get_mut(&node).unwrap();
-        let is_same = |own: &&ModelCopy| own.name.as_str() == name && own.version.0 == version && own.by_hand;
-        let before = machine.copies.iter().find(is_same).cloned();
-        if let Some(before) = &before {
-            machine.copies.retain(|own| own != before);
-            self.by_hand.remove(&(node, before.manifest));
-        }
-        let new = ModelCopy {
-            copies,
-            origin: node,
-            changed_ms: now,
-            by_hand,
-            ..copy(name, version, &content, "", now)
+    fn listing(&self) -> Vec<RepositoryFile> {
+        let file = |((name, version), content): (&(ModelName, ModelVersion), &ContentHash)| RepositoryFile {
+            name: name.clone(),
+            version: *version,
+            path: format!("{name}/{version}"),
+            stamp: content.short(),
+            shared_stamp: String::new(),
         };
-        let since_ms = before.filter(|before| before.origin == node).map_or(now, |before| before.since_ms);
-        if by_hand {
-            self.by_hand.insert((node, new.manifest));
-        }
-        machine.copies.push(ModelCopy { since_ms, ..new });
+        self.repository.iter().map(file).collect()
     }
 
-    fn removes(&mut self, node: NodeId, name: &str) {
-        let now = self.now_ms;
-        let machine = self.nodes.get_mut(&node).unwrap();
-        let removals =
-            machine.copies.iter().filter(|own| own.name.as_str() == name).map(|own| ModelRemoval {
-                name: own.name.clone(),
-                version: own.version,
-                manifest: own.manifest,
-                at_ms: now,
-                restored: false,
-            });
-        let removals: Vec<_> = removals.collect();
-        machine.known.merge(removals.iter(), now);
-    }
-
-    /// Every machine looks once and does what follows; gives whether something was done.
-    fn turn(&mut self, is_settled: bool) -> bool {
-        let mut is_moving = false;
-        for node in self.nodes.keys().copied().collect::<Vec<_>>() {
-            if self.nodes[&node].is_off {
+    /// What the member announces: the files that serve, its replicas, and its idle versions.
+    fn announce(&mut self, node: NodeId, members: &[ListedMember<'_>], now_ms: u64) {
+        let mut shared = SharedModels { desired: Some(hash_of(b"")), ..SharedModels::default() };
+        for ((name, version), manifest) in self.repository.clone() {
+            let is_withheld = self.files.withheld(&self.desired, &name, version).is_some();
+            if is_withheld || self.response(&name) != Some((version, manifest)) {
+                shared.idle.entry(name).or_default().push(version);
                 continue;
             }
-            let shares: Vec<_> = self
-                .nodes
-                .iter()
-                .map(|(other, machine)| {
-                    let shared = SharedModels {
-                        copies: machine.copies.clone(),
-                        removals: machine.known.removals.clone(),
-                        ..SharedModels::default()
-                    };
-                    (*other, !machine.is_off && machine.side == self.nodes[&node].side, shared)
-                })
-                .collect();
-            let members: Vec<_> = shares
-                .iter()
-                .filter(|(_, is_present, _)| *is_present)
-                .map(|(node, is_present, shared)| ListedMember {
-                    node: *node,
-                    is_present: *is_present,
-                    shared,
-                })
-                .collect();
-            let machine = self.nodes.get_mut(&node).unwrap();
-            let removals = members.iter().flat_map(|member| &member.shared.removals);
-            is_moving |= machine.known.merge(removals, self.now_ms);
-            let own = Own {
-                node,
-                copies: &machine.copies,
-                known: &machine.known,
-                labels: &BTreeMap::new(),
-                memory_bytes: 0,
-                is_settled,
-                old_versions: 1,
-            };
-            let Plan { fetch, discard, .. } = plan(own, &members);
-            for gone in &discard {
-                assert!(!gone.by_hand, "what a person put there is deleted");
-                let is_removed = machine.known.removal(&gone.name, gone.version, gone.manifest).is_some();
-                let is_replaced = machine.copies.iter().any(|own| {
-                    own.name == gone.name && own.version == gone.version && own.manifest != gone.manifest
-                });
-                assert!(is_settled || is_removed || is_replaced, "a split takes a copy away");
-            }
-            is_moving |= !discard.is_empty() || !fetch.is_empty();
-            machine.copies.retain(|own| !discard.contains(own));
-            if let Some(wanted) = fetch.iter().find(|wanted| !wanted.whole.is_empty()) {
-                machine.copies.push(ModelCopy { partial: false, serves: true, ..wanted.copy.clone() });
-            }
+            let others = members.iter().flat_map(|member| &member.shared.copies);
+            let known = self.known.found((&name, version, manifest, "".as_ref()), others, node, now_ms);
+            let (origin, changed_ms) = (known.origin, known.changed_ms);
+            let file = copy(name.as_str(), version.0, "", "", known.since_ms);
+            shared.copies.push(ModelCopy { manifest, origin, changed_ms, by_hand: true, ..file });
         }
-        is_moving
+        for replica in &self.replicas {
+            let is_hidden = shared.copies.iter().any(|file| file.by_hand && file.name == replica.name);
+            let serves =
+                !is_hidden && self.response(&replica.name) == Some((replica.version, replica.manifest));
+            shared.copies.push(ModelCopy { serves, ..replica.clone() });
+        }
+        self.shared = shared;
     }
 
-    /// Everybody is back, and sees everybody.
-    fn heals(&mut self) {
-        self.now_ms += 1000;
-        for node in self.nodes.values_mut() {
-            (node.is_off, node.side) = (false, false);
-        }
-        assert!((0..200).any(|_| !self.turn(false)), "the cluster never comes to rest");
-        assert!((0..200).any(|_| !self.turn(true)), "copies are made and deleted without end");
-    }
-
-    fn check(&self) {
-        for (node, content) in &self.by_hand {
+    /// One look of the catalog, with one fetch.
+    fn look(&mut self, node: NodeId, peers: &[(NodeId, Self)], now_ms: u64, is_settled: bool) {
+        let members = listed(peers);
+        let files = self.listing();
+        self.files.observe(&files, &self.desired);
+        // The loader is quicker than the network: a returning machine serves its old files before it hears anything.
+        self.announce(node, &members, now_ms);
+        peers.iter().flat_map(|(_, peer)| peer.desired.models()).for_each(|model| self.desired.merge(model));
+        let SharedModels { copies, idle, .. } = self.shared.clone();
+        let inventory = Inventory::new(node, &copies, &idle, &members);
+        self.files.reconcile(&mut self.desired, &mut self.known, &inventory, now_ms);
+        let (known, desired, labels) = (&self.known, &self.desired, &BTreeMap::new());
+        let own = Own {
+            node,
+            copies: &copies,
+            known,
+            desired,
+            labels,
+            memory_bytes: 0,
+            is_settled,
+            old_versions: 1,
+        };
+        let plan = plan(own, &members);
+        for gone in &plan.discard {
+            assert!(!gone.by_hand, "an operator's file is deleted");
+            let is_replaced =
+                copies.iter().filter(|own| (&own.name, own.version) == (&gone.name, gone.version)).count()
+                    > 1;
             assert!(
-                self.nodes[node].copies.iter().any(|own| own.manifest == *content),
-                "a person's file is gone"
+                is_settled || is_removed(desired, known, gone) || is_replaced,
+                "a split takes a replica away"
             );
         }
-        let shares: Vec<_> = self
+        let name_of = |node: NodeId| node.short();
+        let differences = Differences {
+            desired,
+            known,
+            inventory: &inventory,
+            files: &files,
+            conflicts: &plan.conflicts,
+            name_of: &name_of,
+        };
+        let diagnostics = differences.diagnostics(&mut self.files).into_iter();
+        let problems = diagnostics.filter(|diagnostic| diagnostic.severity == Severity::Problem);
+        self.problems = problems.map(|problem| problem.message).chain(differences.conflict()).collect();
+        let is_same = |a: &ModelCopy, b: &ModelCopy| {
+            (&a.name, a.version, a.manifest) == (&b.name, b.version, b.manifest)
+        };
+        self.replicas.retain(|own| !plan.discard.iter().any(|gone| is_same(own, gone)));
+        self.servable = plan.serve;
+        if let Some(wanted) = plan.fetch.iter().find(|wanted| !wanted.whole.is_empty()) {
+            self.replicas.push(ModelCopy { partial: false, ..wanted.copy.clone() });
+        }
+        self.announce(node, &members, now_ms);
+    }
+}
+
+fn listed(peers: &[(NodeId, TestNode)]) -> Vec<ListedMember<'_>> {
+    peers
+        .iter()
+        .map(|(node, peer)| ListedMember { node: *node, is_present: true, shared: &peer.shared })
+        .collect()
+}
+
+struct TestCluster {
+    rng: StdRng,
+    nodes: BTreeMap<NodeId, TestNode>,
+    now_ms: u64,
+    /// Every file that was written; a joining machine may bring one of them.
+    written: Vec<((ModelName, ModelVersion), ContentHash)>,
+    /// What happened, for the report of a failure.
+    log: Vec<String>,
+}
+
+impl TestCluster {
+    fn new(seed: u64) -> Self {
+        let rng = StdRng::seed_from_u64(seed);
+        let mut cluster =
+            Self { rng, nodes: BTreeMap::new(), now_ms: 1, written: Vec::new(), log: Vec::new() };
+        (0..cluster.rng.random_range(2..5)).for_each(|_| cluster.join());
+        cluster
+    }
+
+    fn join(&mut self) {
+        let repository =
+            self.written.choose(&mut self.rng).filter(|_| self.rng.random()).cloned().into_iter().collect();
+        let node = node_id(&format!("{}-machine", self.nodes.len()));
+        self.log.push(format!("{} joins with {repository:?}", node.short()));
+        let (side, clock_offset_ms) = (self.rng.random_bool(0.2), self.rng.random_range(0..86_400_000));
+        self.nodes.insert(node, TestNode { repository, side, clock_offset_ms, ..TestNode::default() });
+    }
+
+    fn any(&mut self) -> (NodeId, ModelName) {
+        let node = *self.nodes.keys().nth(self.rng.random_range(0..self.nodes.len())).unwrap();
+        (node, MODELS[usize::from(self.rng.random_bool(0.8))].parse().unwrap())
+    }
+
+    fn node(&mut self, node: NodeId) -> &mut TestNode {
+        self.nodes.get_mut(&node).unwrap()
+    }
+
+    fn peers(&self, of: NodeId) -> Vec<(NodeId, TestNode)> {
+        let peers = self
             .nodes
             .iter()
-            .map(|(node, machine)| {
-                let shared = SharedModels { copies: machine.copies.clone(), ..SharedModels::default() };
-                (*node, shared)
-            })
-            .collect();
-        let machines: Vec<_> = shares.iter().map(|(node, shared)| Machine { node: *node, shared }).collect();
-        let removed = |copy: &ModelCopy| {
-            let mut nodes = self.nodes.values();
-            nodes.any(|node| node.known.removal(&copy.name, copy.version, copy.manifest).is_some())
+            .filter(|(node, peer)| **node != of && !peer.is_off && peer.side == self.nodes[&of].side);
+        let told = |peer: &TestNode| TestNode {
+            desired: peer.desired.clone(),
+            shared: peer.shared.clone(),
+            ..TestNode::default()
         };
-        let mut counting: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for (node, machine) in &self.nodes {
-            for own in &machine.copies {
-                assert!(own.by_hand || !removed(own), "a copy outlives its removal");
-                // The loser of two contents stays with whoever brought it in.
-                if !own.by_hand && own.origin != *node {
-                    counting.entry((&own.name, own.version)).or_default().insert(own.manifest);
-                }
+        peers.map(|(node, peer)| (*node, told(peer))).collect()
+    }
+
+    fn content(&mut self) -> ContentHash {
+        self.now_ms += 1;
+        hash_of(&self.now_ms.to_be_bytes())
+    }
+
+    fn event(&mut self) {
+        self.now_ms += 1000;
+        let (node, name) = self.any();
+        let kind = self.rng.random_range(0..14);
+        self.log.push(format!("event {kind} on {} for {name}", node.short()));
+        match kind {
+            0 => self.node(node).is_off ^= true,
+            1 => self.nodes.values_mut().for_each(|node| node.side = self.rng.random()),
+            2 => self.nodes.values_mut().for_each(|node| node.side = false),
+            3 if self.nodes.len() < 6 => self.join(),
+            3..=6 => self.write_file(node, name),
+            7 => self.delete_file(node, &name),
+            _ if self.nodes[&node].is_off => {}
+            8 => drop(self.roll_back(node, &name)),
+            9 | 10 => {
+                let version = self.rng.random_bool(0.3).then(|| ModelVersion(self.rng.random_range(1..4)));
+                let (restore, all) = (self.rng.random_bool(0.2), version.is_none() && self.rng.random());
+                let params = RemoveParams { name, version, restore, all };
+                self.log.push(format!("{params:?}"));
+                drop(self.command(node, |commands| commands.remove(&params)));
+            }
+            _ => drop(self.push(node, &name)),
+        }
+    }
+
+    /// An operator adds a file, or replaces one in place.
+    fn write_file(&mut self, node: NodeId, name: ModelName) {
+        let (key, content) = ((name, ModelVersion(self.rng.random_range(1..4))), self.content());
+        self.log.push(format!("version {} is {}", key.1, content.short()));
+        self.written.push((key.clone(), content));
+        self.node(node).repository.insert(key, content);
+    }
+
+    fn delete_file(&mut self, node: NodeId, name: &ModelName) {
+        let machine = self.node(node);
+        let Some(key) = machine.repository.keys().rfind(|(of, _)| of == name).cloned() else { return };
+        machine.repository.remove(&key);
+        for known in
+            machine.known.versions.iter_mut().filter(|known| (&known.name, known.version) == (name, key.1))
+        {
+            (known.deleted, known.deleted_at) = (true, machine.desired.counter(name));
+        }
+    }
+
+    /// Runs a command as the catalog does: after a look.
+    fn command<T>(&mut self, node: NodeId, command: impl FnOnce(&mut Commands<'_>) -> T) -> T {
+        let (peers, now_ms) = (self.peers(node), self.now_ms + self.nodes[&node].clock_offset_ms);
+        let machine = self.node(node);
+        machine.look(node, &peers, now_ms, false);
+        let inventory = Inventory::new(node, &machine.shared.copies, &machine.shared.idle, &listed(&peers));
+        let author = Author { node, by: "admin", now_ms };
+        command(&mut Commands {
+            desired: &mut machine.desired,
+            known: &machine.known,
+            inventory: &inventory,
+            author,
+        })
+    }
+
+    fn push(&mut self, node: NodeId, name: &ModelName) -> Response {
+        let manifest = self.content();
+        let (version, now_ms) = self.command(node, |commands| {
+            let held = commands
+                .inventory
+                .of(name)
+                .map(|holding| holding.copy.version)
+                .chain(commands.inventory.idle(name));
+            let highest = held.chain(commands.desired.versions(name).iter().map(|entry| entry.version)).max();
+            let version = ModelVersion(highest.map_or(1, |highest| highest.0 + 1));
+            commands.push(name, version, manifest).unwrap();
+            (version, commands.author.now_ms)
+        });
+        self.log.push(format!("pushed version {version} is {}", manifest.short()));
+        let pushed = ModelCopy { manifest, origin: node, ..copy(name.as_str(), version.0, "", "", now_ms) };
+        self.node(node).replicas.push(pushed);
+        Some((version, manifest))
+    }
+
+    fn roll_back(&mut self, node: NodeId, name: &ModelName) -> Option<ModelVersion> {
+        let result = self.command(node, |commands| commands.roll_back(name, None, &BTreeSet::new()));
+        self.log.push(format!("{result:?}"));
+        result.ok().map(|result| result.version)
+    }
+
+    /// Every running machine looks once. Returns whether anything changed.
+    fn turn(&mut self, is_settled: bool) -> bool {
+        let state = |node: &TestNode| {
+            (node.shared.clone(), node.desired.clone(), node.servable.clone(), node.problems.clone())
+        };
+        let running: Vec<_> =
+            self.nodes.iter().filter(|(_, node)| !node.is_off).map(|(node, _)| *node).collect();
+        self.log.push("turn".to_owned());
+        running.into_iter().fold(false, |is_moving, node| {
+            let (peers, now_ms) = (self.peers(node), self.now_ms + self.nodes[&node].clock_offset_ms);
+            let machine = self.node(node);
+            let before = state(machine);
+            machine.look(node, &peers, now_ms, is_settled);
+            is_moving | (before != state(machine))
+        })
+    }
+
+    /// Everybody is back and sees everybody, until nothing changes any more.
+    fn heal(&mut self) {
+        self.now_ms += 1000;
+        self.log.push("heal".to_owned());
+        self.nodes.values_mut().for_each(|node| (node.is_off, node.side) = (false, false));
+        assert!((0..100).any(|_| !self.turn(false)), "the cluster never comes to rest");
+        assert!((0..100).any(|_| !self.turn(true)), "replicas are made and deleted without end");
+    }
+
+    /// Asserts the invariant, and returns what the machines without a problem answer.
+    fn check(&self, name: &ModelName) -> BTreeSet<Response> {
+        let first = self.nodes.values().next().unwrap();
+        assert!(self.nodes.values().all(|node| node.desired == first.desired), "the desired states differ");
+        let has_deleted =
+            |node: &TestNode| node.known.versions.iter().any(|known| known.name == *name && known.deleted);
+        let mut responses = BTreeSet::new();
+        for node in self.nodes.values() {
+            let has_files =
+                !node.repository.is_empty() || node.known.versions.iter().any(|known| known.deleted);
+            assert!(
+                node.problems.is_empty() || has_files,
+                "a problem without a local file: {:?}",
+                node.problems
+            );
+            assert!(
+                node.problems.iter().all(|problem| problem.contains("`lineside models ")),
+                "{:?}",
+                node.problems
+            );
+            // A machine from which the operator deleted the whole model gets no requests for it.
+            let response = node.response(name);
+            if node.problems.is_empty() && (response.is_some() || !has_deleted(node)) {
+                responses.insert(response);
             }
         }
-        assert!(counting.values().all(|contents| contents.len() == 1), "two contents under one version");
-        for (node, machine) in &self.nodes {
-            for own in machine.copies.iter().filter(|own| !removed(own)) {
-                let counts = counting.get(&(&own.name, own.version));
-                if counts.is_none_or(|contents| !contents.contains(&own.manifest)) {
-                    continue;
-                }
-                for (other, placement) in place(own, &machines) {
-                    let here = &self.nodes[&other].copies;
-                    let has = here.iter().any(|copy| copy.name == own.name && copy.version == own.version);
-                    assert!(has || !placement.has(), "{other} lacks what {node} has");
-                }
+        assert!(responses.len() <= 1, "machines answer differently and none says so: {responses:?}");
+        responses
+    }
+
+    /// Commands in a quiet cluster do what they say, on every machine.
+    fn check_commands(&mut self) {
+        let (node, name) = self.any();
+        let all =
+            |cluster: &Self| cluster.nodes.values().map(|node| node.response(&name)).collect::<BTreeSet<_>>();
+        let good = self.push(node, &name);
+        self.heal();
+        assert_eq!(all(self), [good].into(), "after a push");
+        self.push(node, &name);
+        self.heal();
+        self.roll_back(node, &name);
+        self.heal();
+        assert_eq!(all(self), [good].into(), "after a rollback");
+        let (off, _) = self.any();
+        self.node(off).is_off = off != node;
+        let params = RemoveParams { name: name.clone(), version: None, restore: false, all: true };
+        self.command(node, |commands| commands.remove(&params)).unwrap();
+        self.turn(false);
+        self.heal();
+        assert_eq!(all(self), [None].into(), "after a removal that one machine missed");
+    }
+
+    fn run(&mut self) {
+        for _ in 0..EVENTS {
+            self.event();
+            for _ in 0..self.rng.random_range(0..4) {
+                self.turn(false);
             }
         }
+        self.heal();
+        for name in MODELS {
+            self.check(&name.parse().unwrap());
+        }
+        self.check_commands();
+    }
+
+    fn report(&self) -> String {
+        let nodes = self.nodes.iter().map(|(id, node)| {
+            let held = |copy: &ModelCopy| {
+                (copy.name.to_string(), copy.version.0, copy.manifest.short(), copy.by_hand, copy.serves)
+            };
+            let copies: Vec<_> = node.shared.copies.iter().map(held).collect();
+            format!("{}: {copies:?}, idle {:?}, {:?}", id.short(), node.shared.idle, node.problems)
+        });
+        let desired = self
+            .nodes
+            .values()
+            .take(1)
+            .flat_map(|node| node.desired.models())
+            .flat_map(|model| &model.versions);
+        let desired = desired.map(|entry| {
+            let DesiredVersion { version, revision, state, manifest, source, cleared, down_to, .. } = entry;
+            let (by, source, content) =
+                (revision.node.short(), source.short(), manifest.map(|manifest| manifest.short()));
+            format!(
+                "{version} {state:?} {content:?} of {source}, change {} on {by}, {cleared}, {down_to:?}",
+                revision.counter
+            )
+        });
+        let lines = self.log.iter().cloned().chain(nodes).chain(desired);
+        lines.collect::<Vec<_>>().join("\n")
     }
 }
 
 #[test]
-fn whatever_happens_to_a_cluster_its_models_come_to_rest_where_they_shall_be() {
-    for seed in 0..SEEDS {
-        let run = std::panic::catch_unwind(|| {
-            let mut cluster = Cluster::of(seed);
-            for _ in 0..EVENTS {
-                cluster.happens();
-                for _ in 0..cluster.rng.random_range(0..4) {
-                    cluster.turn(false);
-                }
-            }
-            cluster.heals();
-            cluster.check();
-        });
-        assert!(run.is_ok(), "seed {seed}");
-    }
+fn whatever_operators_do_all_machines_answer_alike_or_say_why_not() {
+    let seeds = std::env::var("LINESIDE_SIM_SEEDS").unwrap_or_else(|_| SEEDS.to_owned());
+    let (from, to) = seeds.split_once("..").expect("seeds are FROM..TO");
+    let failures = (from.parse().unwrap()..to.parse().unwrap()).filter_map(|seed| {
+        let mut cluster = TestCluster::new(seed);
+        let run = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| cluster.run()));
+        run.is_err().then(|| format!("seed {seed}:\n{}", cluster.report()))
+    });
+    let failures: Vec<_> = failures.take(5).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }

@@ -254,6 +254,12 @@ impl PartialCopy {
         Ok(())
     }
 
+    /// The repository that holds it until it is finished.
+    #[must_use]
+    pub fn repository(&self) -> &Path {
+        &self.directory
+    }
+
     /// Which pieces are here. Reads what came before a break.
     ///
     /// # Errors
@@ -285,7 +291,7 @@ impl PartialCopy {
     /// It is not, or the disk does not take it.
     pub fn write(&self, number: u32, bytes: &[u8]) -> Result<(), StoreError> {
         let piece = self.manifest.piece(number).ok_or(StoreError::WrongBytes)?;
-        if bytes.len() != piece.bytes || hash_of(bytes) != piece.hash {
+        if !piece.matches(bytes) {
             return Err(StoreError::WrongBytes);
         }
         let path = place(&self.directory, &self.copy, piece.path);

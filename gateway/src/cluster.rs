@@ -216,7 +216,16 @@ pub trait ModelUpload: Send {
     ///
     /// # Errors
     /// The cluster does not take it.
-    fn finish(self: Box<Self>) -> BoxFuture<'static, Result<PushedModel, Fault>>;
+    fn finish(self: Box<Self>, options: PushOptions) -> BoxFuture<'static, Result<PushedModel, Fault>>;
+}
+
+/// The query of a push.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PushOptions {
+    /// Whether the version inherits the settings, labels and tokenizer of the one that serves.
+    pub inherit: bool,
+    /// Whether it is pushed although it does not load, or loses a task.
+    pub force: bool,
 }
 
 /// What a file has become.
@@ -228,6 +237,8 @@ pub struct PushedModel {
     pub version: String,
     /// SHA-256 of the list of its files.
     pub manifest: String,
+    /// The files that it has from the version before.
+    pub inherited: Vec<String>,
 }
 
 /// Sessions of one model, over all nodes.

@@ -81,8 +81,8 @@ mod trace;
 
 pub use auth::LOGIN_LIFETIME;
 pub use cluster::{
-    Change, Cluster, Invitation, LogControl, MembershipReport, ModelUpload, Order, PushedModel, Sessions,
-    TrustReport,
+    Change, Cluster, Invitation, LogControl, MembershipReport, ModelUpload, Order, PushOptions, PushedModel,
+    Sessions, TrustReport,
 };
 pub use config::{GatewayConfig, KeysMode, ModelControl, Tls};
 pub use errors::status;

@@ -85,7 +85,10 @@ pub use self::{
         stop::Shutdown,
         systemd_notify::SystemdNotifier,
     },
-    models::{Push, PushError, is_by_removal, signature_path, signed_contents},
+    models::{
+        Inheritance, Push, PushError, inherited_signature_path, is_by_removal, push_targets, signature_path,
+        signed_contents,
+    },
 };
 
 /// What a member does.

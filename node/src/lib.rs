@@ -115,11 +115,12 @@ pub use generate::{
 pub use in_process::{Failed, InProcessCall, Inferred};
 pub use isolation::{IsolationConfig, isolated};
 pub use load_check::LoadCheck;
-pub use loader::is_by_order;
+pub use loader::{Capabilities, is_by_order};
 pub use node::{Node, NodeConfig, NodeError};
 pub use reload::ModelControl;
 pub use repository::{
-    ClusterModels, CopiedVersion, LocalVersion, RefusedEntry, VersionFiles, WithheldVersion, received_path,
+    ClusterModels, CopiedVersion, LocalVersion, REMOVED, RefusedEntry, RepositoryVersion, VersionFiles,
+    WithheldVersion, received_path,
 };
 pub use rollout::RolloutWord;
 pub use service::NodeService;

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::{
     engine::{Signature, clipped},
     model::Model,
-    repository::{MODELS_MAX, RefusedEntry, VersionFiles, VersionId},
+    repository::{MODELS_MAX, RefusedEntry, RepositoryVersion, VersionFiles, VersionId},
 };
 
 /// Longest reason in a list, in characters.
@@ -50,6 +50,8 @@ pub(crate) struct LoadedModels {
     /// The version that serves where none is named, while a newer one proves itself.
     preferred: ArcSwap<BTreeMap<ModelName, ModelVersion>>,
     version_files: ArcSwap<BTreeMap<ModelName, Vec<Arc<VersionFiles>>>>,
+    /// `None` before the first scan.
+    repository_versions: ArcSwapOption<Vec<RepositoryVersion>>,
     changed: watch::Sender<u64>,
     scanned: AtomicBool,
     closed: AtomicBool,
@@ -64,6 +66,7 @@ impl LoadedModels {
             idle_versions: ArcSwap::default(),
             preferred: ArcSwap::default(),
             version_files: ArcSwap::default(),
+            repository_versions: ArcSwapOption::default(),
             changed: watch::Sender::new(0),
             scanned: AtomicBool::new(false),
             closed: AtomicBool::new(false),
@@ -269,7 +272,18 @@ impl LoadedModels {
         self.version_files.load().values().flatten().cloned().collect()
     }
 
-    /// Sets those of one model.
+    pub(crate) fn repository_versions(&self) -> Option<Arc<Vec<RepositoryVersion>>> {
+        self.repository_versions.load_full()
+    }
+
+    pub(crate) fn set_repository_versions(&self, versions: Vec<RepositoryVersion>) {
+        if self.repository_versions.load().as_deref() != Some(&versions) {
+            self.repository_versions.store(Some(Arc::new(versions)));
+            self.tell();
+        }
+    }
+
+    /// Sets the files of one model.
     pub(crate) fn set_version_files(&self, name: &ModelName, files: &[Arc<VersionFiles>]) {
         let before = self.version_files.load();
         if before.get(name).map_or(&[][..], Vec::as_slice) == files {

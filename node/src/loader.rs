@@ -8,10 +8,12 @@ mod memory;
 mod open;
 mod orders;
 mod rollout;
+mod validation;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     num::NonZeroUsize,
+    path::PathBuf,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
@@ -20,7 +22,7 @@ use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, after, at, never, select};
 use lineside_mesh::Responder;
 use lineside_wire::{ModelName, ModelParams, ModelState, ModelVersion, NodeId};
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 use tracing::{debug, error, info, warn};
 
 use crate::{
@@ -40,6 +42,7 @@ use crate::{
 
 use listing::ON_DEMAND;
 pub use orders::is_by_order;
+pub use validation::Capabilities;
 
 /// Orders that may wait; each can take as long as a model loads.
 pub(crate) const ORDERS_MAX: usize = 16;
@@ -61,6 +64,8 @@ pub(crate) enum Order {
     Unload(ModelParams, Responder),
     /// Load a version that calls wait for.
     Demand(VersionId),
+    /// Load a version of another repository on trial.
+    Validate(PathBuf, VersionId, oneshot::Sender<Result<Capabilities, String>>),
 }
 
 /// What the loader has of the node.
@@ -241,6 +246,7 @@ impl Loader {
         let known_names = self.known.keys().cloned().collect();
         let mut scan = repository::read(repository, &known_names)
             .map_err(|error| format!("{} cannot be read: {error}", repository.display()))?;
+        self.parts.loaded_models.set_repository_versions(scan.repository_versions());
         self.cluster = self.parts.cluster.load_full();
         scan.add_cluster(&self.cluster);
         for known in self.known.values_mut().flat_map(BTreeMap::values_mut) {

@@ -14,7 +14,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use crossbeam_channel::bounded;
-use lineside_wire::{LoadReport, ModelInfo, ModelName, ModelVersion, NodeId};
+use lineside_wire::{Fault, FaultCode, LoadReport, ModelInfo, ModelName, ModelVersion, NodeId};
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
@@ -23,13 +23,13 @@ use crate::{
     isolation::{Isolation, IsolationConfig},
     load_check::LoadCheck,
     loaded_models::LoadedModels,
-    loader::{Loader, ORDERS_MAX, Parts},
+    loader::{Loader, ORDERS_MAX, Order, Parts},
     model::ThreadsEnded,
     opening::ModelOpener,
     pending_loads::PendingLoads,
     queue::Queue,
     reload::ModelControl,
-    repository::{ClusterModels, RefusedEntry, VersionFiles},
+    repository::{ClusterModels, RefusedEntry, VersionFiles, VersionId},
     rollout::{RolloutWord, Rollouts},
     service::{NodeService, NodeState, NodeThreads},
     statistics::ModelUsage,
@@ -263,6 +263,30 @@ impl Node {
     #[must_use]
     pub fn version_files(&self) -> Vec<Arc<VersionFiles>> {
         self.service.node_state.loaded_models.version_files()
+    }
+
+    /// Every version in the repository at the last scan, serving or not; `None` before the first one.
+    #[must_use]
+    pub fn repository_versions(&self) -> Option<Arc<Vec<crate::RepositoryVersion>>> {
+        self.service.node_state.loaded_models.repository_versions()
+    }
+
+    /// Loads a version of another `repository` on trial, and returns what it can do or why it does not load.
+    ///
+    /// # Errors
+    /// The node has too many loads waiting, or is shutting down.
+    pub async fn validate(
+        &self,
+        repository: PathBuf,
+        name: ModelName,
+        version: ModelVersion,
+    ) -> Result<Result<crate::Capabilities, String>, Fault> {
+        let busy =
+            || Fault::new(FaultCode::Busy, "this node cannot validate a model now").retry_after_ms(1_000);
+        let (reply, outcome) = tokio::sync::oneshot::channel();
+        let order = Order::Validate(repository, VersionId { name, version }, reply);
+        self.service.node_state.orders.try_send(order).map_err(|_| busy())?;
+        outcome.await.map_err(|_| busy())
     }
 
     /// What is to be said of the repository and belongs to no name among [`Self::models`].

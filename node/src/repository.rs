@@ -23,6 +23,7 @@ mod listing;
 mod local;
 mod stamps;
 mod unread;
+mod versions;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,10 +34,11 @@ use std::{
 
 use lineside_wire::{ModelName, ModelVersion};
 
-pub use copies::{ClusterModels, CopiedVersion, VersionFiles, WithheldVersion};
+pub use copies::{ClusterModels, CopiedVersion, REMOVED, VersionFiles, WithheldVersion};
 pub(crate) use listing::{names, read};
 pub use local::{LocalVersion, received_path};
 pub(crate) use stamps::Stamps;
+pub use versions::RepositoryVersion;
 
 use listing::lies_there;
 

@@ -48,6 +48,9 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Why a version does not serve that a person has taken back.
 pub(crate) const ABORTED: &str = "taken back on request: `lineside rollout promote` has it take over";
 
+/// Why a version does not serve whose rollout a newer version ended.
+pub(crate) const SUPERSEDED: &str = "a newer version came before its rollout had ended";
+
 /// What another node says of a version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RolloutWord {
@@ -259,7 +262,15 @@ impl Rollouts {
         let word = known.word(id, &content).cloned();
         // Any word of others is later than none.
         let info = RolloutInfo { state: RolloutState::Running, from, content, at_ms: 0, reason: None };
-        // Of one model, one version proves itself.
+        // Of one model, one version proves itself. One that a newer version ends never has, and must not return with an abort.
+        let is_superseded = |other: &&mut KnownRollout| {
+            other.name == id.name && other.version < id.version && other.info.state == RolloutState::Running
+        };
+        for other in known.rollouts.iter_mut().filter(is_superseded) {
+            let reason = Some(SUPERSEDED.to_owned());
+            other.info =
+                RolloutInfo { state: RolloutState::Back, reason, at_ms: now_ms(), ..other.info.clone() };
+        }
         known.rollouts.retain(|other| other.name != id.name || other.info.state != RolloutState::Running);
         let VersionId { name, version } = id.clone();
         known.put(KnownRollout { name, version, files, info });
@@ -420,8 +431,8 @@ impl Rollouts {
             (RolloutOrder::Abort, RolloutState::Proved) => {
                 let version = own.version;
                 return Err(missing(format!(
-                    "version {version} of {name} has taken over already; `lineside models rm {name} --version {version}` \
-                     removes it"
+                    "version {version} of {name} has taken over already; `lineside models rollback {name}` has the one \
+                     before serve again"
                 )));
             }
         };
@@ -479,6 +490,7 @@ impl Rollouts {
 fn went_back(name: &ModelName, info: &RolloutInfo) -> String {
     match info.reason.as_deref() {
         Some(ABORTED) | None => ABORTED.to_owned(),
+        Some(SUPERSEDED) => SUPERSEDED.to_owned(),
         Some(reason) => format!(
             "version {} serves again, as this one was worse: {reason}. `lineside rollout promote {name}` has it take over all \
              the same",

@@ -52,6 +52,12 @@ pub mod method {
     /// Removes a model from the cluster, or brings it back: [`RemoveParams`](crate::RemoveParams) to
     /// [`RemoveResult`](crate::RemoveResult).
     pub const MODELS_REMOVE: &str = "models.remove";
+    /// Puts another version of a model into service: [`RollbackParams`](crate::RollbackParams) to
+    /// [`RollbackResult`](crate::RollbackResult).
+    pub const MODELS_ROLLBACK: &str = "models.rollback";
+    /// The desired state of models, page by page: [`DesiredParams`](crate::DesiredParams) to
+    /// [`DesiredResult`](crate::DesiredResult).
+    pub const MODELS_DESIRED: &str = "models.desired";
     /// How new versions do on this node beside the ones before, and a person's word on it:
     /// [`RolloutParams`](crate::RolloutParams) to [`RolloutResult`](crate::RolloutResult).
     pub const MODELS_ROLLOUT: &str = "models.rollout";
@@ -481,7 +487,7 @@ impl MemberState {
     /// Never: the fields can be encoded.
     #[must_use]
     pub fn extensions(&self) -> Option<Vec<u8>> {
-        let desired = self.shared.as_ref().and_then(|shared| shared.desired);
+        let desired = self.shared.as_ref().and_then(|shared| Some((shared.desired?, &shared.idle)));
         let is_empty = self.diagnostics.is_empty() && desired.is_none();
         let fields = (&self.diagnostics, desired);
         (!is_empty).then(|| rmp_serde::to_vec(&fields).expect("our own types are serializable"))

@@ -101,9 +101,12 @@ pub struct SharedModels {
     /// Memory for models, in bytes, those that it has included; 0 where it does not say.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub memory_bytes: u64,
-    /// Hash of the desired states that it has, which `models.desired` returns; absent if it has none.
+    /// Hash of the desired states that it has, which `models.desired` returns; absent on members of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub desired: Option<ContentHash>,
+    /// The highest versions in its repository that do not serve, by model: a rollback can return to them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub idle: BTreeMap<ModelName, Vec<ModelVersion>>,
 }
 
 /// One version of a model on one member.
@@ -242,6 +245,9 @@ pub struct OfferParams {
     /// For whom a gateway asks, for the audit log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<String>,
+    /// Whether the member first loads the version on trial, and rejects it if it does not load or loses a task.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub validate: bool,
 }
 
 /// The result of `models.offer`.
@@ -262,19 +268,25 @@ pub struct OfferResult {
 pub struct RemoveParams {
     /// The model's name.
     pub name: ModelName,
-    /// Which version; `None` is all of them.
+    /// Which version; `None` is all that serve or have a replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<ModelVersion>,
     /// Whether what was removed is brought back.
     #[serde(default, skip_serializing_if = "is_false")]
     pub restore: bool,
+    /// Whether versions that only lie in a repository are removed, too, so that none serves afterwards.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub all: bool,
 }
 
 /// The result of `models.remove`: what has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveResult {
-    /// By version.
+    /// By version; without those whose content no member has hashed.
     pub removals: Vec<ModelRemoval>,
+    /// All versions that changed. Members of earlier releases leave it out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub versions: Vec<ModelVersion>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]

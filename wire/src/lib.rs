@@ -15,6 +15,7 @@ mod activity;
 mod address;
 mod calls;
 mod copies;
+mod desired;
 mod fault;
 mod frame;
 pub mod gateway_method;
@@ -45,6 +46,7 @@ pub use calls::{
     PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec, method,
 };
 pub use copies::*;
+pub use desired::*;
 pub use fault::{Executed, FAULT_MESSAGE_BYTES_MAX, Fault, FaultCode};
 pub use frame::{FRAME_HEAD_BYTES, FrameHead, FrameKind, InvalidFrame, Limits};
 pub use ids::{ClusterId, InvalidId, InvalidModelName, ModelName, ModelVersion, NodeId, Role};

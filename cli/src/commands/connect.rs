@@ -51,6 +51,11 @@ struct Addresses {
 }
 
 impl ConnectArgs {
+    /// Connects to the member of this machine, with its identity.
+    pub(crate) fn local(settings: SettingsArgs) -> Self {
+        Self { settings, ..Self::default() }
+    }
+
     /// What there is to connect with, for a command that decides by the answer whom it needs to be.
     pub(super) fn ready(self) -> Result<Ready, Failure> {
         let config = self.settings.load(Vec::new())?.config;

@@ -4,8 +4,10 @@ mod change;
 mod check;
 mod copies;
 mod list;
+mod pull;
 mod push;
 mod sign;
+mod versions;
 
 use clap::{Args, Subcommand};
 use lineside_client::Roster;
@@ -45,11 +47,15 @@ enum Action {
     /// Bring a model into the cluster: one member gets it, and the others copy it from there
     Push(push::PushArgs),
     /// Write a model of the cluster to this machine
-    Pull(push::PullArgs),
-    /// Remove a model from the cluster
-    Rm(push::VersionArgs),
+    Pull(pull::PullArgs),
+    /// Put the previous version of a model back into service; nothing is deleted
+    Rollback(versions::RollbackArgs),
+    /// Show the versions of a model, and who changed what
+    History(versions::HistoryArgs),
+    /// Remove versions of a model from the cluster; an older one in a repository serves again, unless --all is given
+    Rm(versions::RemoveArgs),
     /// Bring back a model that was removed
-    Restore(push::VersionArgs),
+    Restore(versions::VersionArgs),
     /// Sign a model with the authority's key, for nodes that serve only signed ones (node.signed_only)
     Sign(sign::SignArgs),
     /// Show which member has which version, and what is being copied
@@ -79,8 +85,10 @@ impl ModelsArgs {
             Some(Action::Push(args)) => args.run(),
             Some(Action::Sign(args)) => args.run(),
             Some(Action::Pull(args)) => args.run(),
-            Some(Action::Rm(args)) => args.remove(false),
-            Some(Action::Restore(args)) => args.remove(true),
+            Some(Action::Rm(args)) => args.run(),
+            Some(Action::Rollback(args)) => args.run(),
+            Some(Action::History(args)) => args.run(),
+            Some(Action::Restore(args)) => args.restore(),
             Some(Action::Copies(args)) => args.run(),
             Some(Action::Check(args)) => args.run(),
             Some(Action::Settings) => {

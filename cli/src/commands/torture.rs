@@ -54,8 +54,8 @@ const ENDS: &str = "\
 Starts four nodes and two gateways on this machine, each behind a network that can be spoilt, sends them requests by \
 HTTP, JSON-RPC and QUIC, and breaks up to two things at a time: members are killed, stopped, restarted, cordoned; links \
 are cut, lossy, slow, or pass one way only; load triples; callers hang up. Two nodes and a gateway always stay whole. \
-Meanwhile a language model writes texts, jobs are copied to three of the nodes, and versions of a model are pushed and \
-removed. Every answer is checked.
+Meanwhile a language model writes texts, jobs are copied to three of the nodes, and versions of a model are pushed, \
+removed and rolled back. Every answer is checked.
 
 The report goes to stdout, progress to stderr. Exit code 1 if a request was lost, ran twice, had a wrong answer, or \
 ended with an error that must not be. The schedule is the seed's; how the processes' own times fall is not.";

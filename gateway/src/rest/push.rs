@@ -8,6 +8,7 @@ use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
 use crate::{
     answer::Answer,
     body::{self, BodyLimits},
+    cluster::PushOptions,
     codec,
     errors::Refusal,
     request_context::RequestContext,
@@ -29,6 +30,7 @@ pub(crate) async fn repository_push(
     let name: ModelName = target.model.parse().map_err(|error| wrong(format!("{error}")))?;
     let version = target.version.as_deref().map(str::parse::<ModelVersion>).transpose();
     let version = version.map_err(|error| wrong(error.to_string()))?;
+    let options = options(ctx.head.uri.query()).map_err(wrong)?;
     if codec::of_request(&ctx.head.headers)?.is_some() {
         return Err(wrong("a model's file is sent as it is, without Content-Encoding".to_owned()));
     }
@@ -52,5 +54,24 @@ pub(crate) async fn repository_push(
         upload.write(piece).await?;
     }
     ctx.state.body_read = true;
-    Ok(Answer::json(StatusCode::CREATED, &upload.finish().await?))
+    Ok(Answer::json(StatusCode::CREATED, &upload.finish(options).await?))
+}
+
+fn options(query: Option<&str>) -> Result<PushOptions, String> {
+    let mut options = PushOptions { inherit: true, force: false };
+    for part in query.unwrap_or_default().split('&') {
+        let (name, value) = part.split_once('=').unwrap_or((part, "true"));
+        let option = match name {
+            "inherit" => &mut options.inherit,
+            "force" => &mut options.force,
+            // Clients and proxies add parameters of their own.
+            _ => continue,
+        };
+        *option = match value {
+            "true" | "1" => true,
+            "false" | "0" => false,
+            _ => return Err(format!("the query parameter {name} must be true or false")),
+        };
+    }
+    Ok(options)
 }

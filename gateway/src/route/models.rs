@@ -79,7 +79,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "Bring a model into the cluster",
         "The body is an ONNX file, or a GGUF file of llama.cpp. It becomes the next version of the model, or the one in the \
          path, and is copied to the nodes that shall have it. Needs a key with the method `repository.push`, which `models.*` \
-         does not include.",
+         does not include. It inherits the settings, labels and tokenizer of the version that serves, unless the query has \
+         `inherit=false`. A version that does not load, or loses a task, is rejected unless it has `force=true`.",
     )
     .needs(Permission::Push)
     .takes(&[(BINARY, "Binary")])

@@ -11,7 +11,9 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_client::{CallError, InferCall, InferReply, TextCall, TextStream};
-use lineside_gateway::{Change, Cluster, Invitation, LogControl, ModelUpload, Order, PushedModel};
+use lineside_gateway::{
+    Change, Cluster, Invitation, LogControl, ModelUpload, Order, PushOptions, PushedModel,
+};
 use lineside_wire::{
     BatchStatistics, BatchingInfo, ChangeParams, ChangeResult, ClusterId, ClusterStatus, Datatype,
     EngineInfo, Executed, Fault, FaultCode, InferResult, LoadReport, MemberRow, MembersResult, ModelInfo,
@@ -300,11 +302,11 @@ impl ModelUpload for Upload {
         Box::pin(async { Ok(()) })
     }
 
-    fn finish(self: Box<Self>) -> BoxFuture<'static, Result<PushedModel, Fault>> {
+    fn finish(self: Box<Self>, _options: PushOptions) -> BoxFuture<'static, Result<PushedModel, Fault>> {
         Box::pin(async move {
             let version = self.version.unwrap_or(ModelVersion(1)).to_string();
             let manifest = format!("{:064x}", self.bytes);
-            Ok(PushedModel { name: self.name.to_string(), version, manifest })
+            Ok(PushedModel { name: self.name.to_string(), version, manifest, inherited: Vec::new() })
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Which versions of a model are pushed and removed, when, and by way of which member. Pure: the same seed gives the same
+//! Which versions of a model are pushed, removed and rolled back, when, and by way of which member. Pure: the same seed gives the same
 //! changes.
 //!
 //! Version 1 lies in every node's repository and stays. Of those that come beside it, some go again: the newest one, so that
@@ -23,14 +23,22 @@ const THERE_MAX: usize = 3;
 /// Tells the changes of a seed from its faults.
 const SALT: u64 = 0x6d6f_6465_6c73;
 
+/// What happens to a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Push,
+    Remove,
+    /// The newest version is rolled back to this one.
+    Rollback(u64),
+}
+
 /// One change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Change {
     /// From the first request on.
     pub(super) at: Duration,
     pub(super) version: u64,
-    /// Whether it comes or goes.
-    pub(super) is_push: bool,
+    pub(super) action: Action,
     /// The first member that is asked to do it.
     pub(super) by: &'static str,
 }
@@ -44,15 +52,18 @@ pub(super) fn draw(seed: u64, length: Duration) -> Vec<Change> {
     let mut at = FIRST;
     while at + LAST <= length {
         let is_push = there.is_empty() || (there.len() < THERE_MAX && random.random_bool(0.6));
-        let version = if is_push {
+        let (version, action) = if is_push {
             newest += 1;
             there.push(newest);
-            newest
+            (newest, Action::Push)
+        } else if random.random_bool(0.4) {
+            let version = there.remove(there.len() - 1);
+            (version, Action::Rollback(there.last().copied().unwrap_or(1)))
         } else {
-            there.remove(random.random_range(0..there.len()))
+            (there.remove(random.random_range(0..there.len())), Action::Remove)
         };
         let by = NODES[random.random_range(0..NODES.len())];
-        changes.push(Change { at, version, is_push, by });
+        changes.push(Change { at, version, action, by });
         at += Duration::from_millis(random.random_range(GAP_MS[0]..=GAP_MS[1]));
     }
     changes
@@ -77,9 +88,9 @@ mod tests {
         for seed in 0..200 {
             let (mut there, mut newest) = (BTreeSet::new(), 1);
             let mut newest_went = 0;
-            for Change { at, version, is_push, .. } in draw(seed, MINUTES) {
+            for Change { at, version, action, .. } in draw(seed, MINUTES) {
                 assert!(at + LAST <= MINUTES);
-                if is_push {
+                if action == Action::Push {
                     assert!(newest < version && there.insert(version));
                     newest = version;
                 } else {

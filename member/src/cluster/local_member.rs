@@ -69,7 +69,10 @@ impl LocalMember {
     /// This member's greeting to a peer.
     pub(crate) fn greeting(&self) -> Greeting {
         let mut member = MemberState::clone(&self.state.load());
-        let shared = member.shared.as_ref().map_or(0, |shared| shared.copies.len() + shared.removals.len());
+        let shared = member
+            .shared
+            .as_ref()
+            .map_or(0, |shared| shared.copies.len() + shared.removals.len() + shared.idle.len());
         let is_long = shared > GREETED_COPIES_MAX;
         if is_long {
             member.shared = None;

@@ -157,9 +157,9 @@ impl Cluster for ClusterBackend {
         by: String,
     ) -> BoxFuture<'_, Result<Box<dyn ModelUpload>, Fault>> {
         Box::pin(async move {
-            let place = (self.cluster_state.roster(), self.local.state().node);
+            let cluster_state = Arc::clone(&self.cluster_state);
             let mesh = self.pool.transport().clone();
-            let upload = Upload::begin(&self.data_dir, (name, version, by), place, mesh).await?;
+            let upload = Upload::begin(&self.data_dir, (name, version, by), cluster_state, mesh).await?;
             Ok(Box::new(upload) as Box<dyn ModelUpload>)
         })
     }

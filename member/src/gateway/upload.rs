@@ -11,15 +11,16 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use lineside_client::Roster;
 use lineside_copies::Manifest;
 use lineside_disk::{self as disk, FileWorkError, FileWorker};
-use lineside_gateway::{ModelUpload, PushedModel};
+use lineside_gateway::{ModelUpload, PushOptions, PushedModel};
 use lineside_mesh::{Destination, Mesh};
 use lineside_node::received_path;
-use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion, NodeId};
+use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
+use tokio::time::timeout;
 
-use crate::models::{Push, PushError, on_thread};
+use crate::cluster::state::ClusterState;
+use crate::models::{Inheritance, Push, PushError, on_thread, push_targets};
 
 /// Below the data directory: files that are not whole yet.
 const UPLOADS_DIRECTORY: &str = "run/uploads";
@@ -36,7 +37,8 @@ pub(crate) struct Upload {
     version: Option<ModelVersion>,
     /// Who sends it.
     by: String,
-    /// Members that share their models, this one first: where one has no room, the next may.
+    cluster_state: Arc<ClusterState>,
+    /// Members that share their models: where one has no room, the next may.
     to: Vec<Destination>,
     mesh: Mesh,
     files: FileWorker,
@@ -54,30 +56,33 @@ pub(super) fn clean(data_dir: &Path) {
 
 struct TemporaryPath(PathBuf);
 
+impl TemporaryPath {
+    /// The directory for the files that it inherits.
+    fn inherited(&self) -> PathBuf {
+        self.0.with_extension("inherited")
+    }
+}
+
 impl Drop for TemporaryPath {
     fn drop(&mut self) {
         drop(fs::remove_file(&self.0));
+        drop(fs::remove_dir_all(self.inherited()));
     }
 }
 
 impl Upload {
-    /// Begins one. It goes to a member that shares its models: this one, if it does.
+    /// Begins one. It goes to a member that shares its models.
     ///
     /// # Errors
     /// There is none, or the disk takes nothing.
     pub(crate) async fn begin(
         data_dir: &Path,
         (name, version, by): (ModelName, Option<ModelVersion>, String),
-        (roster, own): (Arc<Roster>, NodeId),
+        cluster_state: Arc<ClusterState>,
         mesh: Mesh,
     ) -> Result<Self, Fault> {
-        let shares = |row: &&lineside_wire::MemberRow| {
-            let member =
-                row.member.as_ref().is_some_and(|member| member.shared.is_some() && !member.draining);
-            member && row.state == "alive"
-        };
-        let mut rows: Vec<_> = roster.rows().iter().filter(shares).collect();
-        rows.sort_by_key(|row| row.node != own);
+        let roster = cluster_state.roster();
+        let rows = push_targets(roster.rows());
         if rows.is_empty() {
             let text =
                 "no member of this cluster shares its models (node.share): copy the file to each of them";
@@ -100,6 +105,7 @@ impl Upload {
             version,
             by,
             to,
+            cluster_state,
             mesh,
             files,
             file,
@@ -107,6 +113,25 @@ impl Upload {
             shared: None,
             buffer: BytesMut::new(),
         })
+    }
+
+    /// The uploaded file with the files that it inherits, and their names.
+    async fn files(&mut self, inherits: bool) -> Result<(BTreeMap<String, PathBuf>, Vec<String>), Fault> {
+        let mut files = BTreeMap::from([(self.shared.take().unwrap_or_default(), self.path.0.clone())]);
+        if !inherits {
+            return Ok((files, Vec::new()));
+        }
+        let mut changed = self.cluster_state.changed();
+        let announced =
+            changed.wait_for(|()| !Inheritance::is_pending(self.cluster_state.roster().rows(), &self.name));
+        drop(timeout(Inheritance::PENDING_TIMEOUT, announced).await);
+        let roster = self.cluster_state.roster();
+        let (model, directory) = ((&self.name, self.version), self.path.inherited());
+        let inheritance = Inheritance::fetch(&self.mesh, roster.rows(), model, &files, &directory);
+        let inheritance = Box::pin(inheritance).await.map_err(fault_of)?;
+        let names = inheritance.as_ref().map(Inheritance::names).unwrap_or_default();
+        files.extend(inheritance.into_iter().flat_map(|inheritance| inheritance.files));
+        Ok((files, names))
     }
 
     /// Writes what has come. Begins with a look at what it is: nobody need send the rest of what is no model.
@@ -131,11 +156,11 @@ impl ModelUpload for Upload {
         })
     }
 
-    fn finish(mut self: Box<Self>) -> BoxFuture<'static, Result<PushedModel, Fault>> {
+    fn finish(mut self: Box<Self>, options: PushOptions) -> BoxFuture<'static, Result<PushedModel, Fault>> {
         Box::pin(async move {
             self.flush().await?;
-            let shared = self.shared.take().unwrap_or_default();
-            let files = Arc::new(BTreeMap::from([(shared, self.path.0.clone())]));
+            let (files, inherited) = self.files(options.inherit).await?;
+            let files = Arc::new(files);
             let hashed = Arc::clone(&files);
             let manifest = on_thread(move || Manifest::of_files(&hashed)).await.and_then(|done| done);
             let manifest =
@@ -146,6 +171,7 @@ impl ModelUpload for Upload {
                 by: Some(self.by.clone()),
                 manifest: Arc::new(manifest),
                 files,
+                validate: !options.force,
             };
             let mut members = self.to.iter().copied().peekable();
             let sent = loop {
@@ -157,17 +183,22 @@ impl ModelUpload for Upload {
                     sent => break sent,
                 }
             };
-            match sent {
-                Ok(result) => Ok(PushedModel {
-                    name: self.name.to_string(),
-                    version: result.version.to_string(),
-                    manifest: result.manifest.to_string(),
-                }),
-                Err(PushError::Refused(fault)) => Err(fault),
-                Err(error @ PushError::Lost(_)) => Err(Fault::new(FaultCode::Unreachable, error.to_string())),
-                Err(error @ PushError::File(_)) => Err(Fault::new(FaultCode::Internal, error.to_string())),
-            }
+            let result = sent.map_err(fault_of)?;
+            Ok(PushedModel {
+                name: self.name.to_string(),
+                version: result.version.to_string(),
+                manifest: result.manifest.to_string(),
+                inherited,
+            })
         })
+    }
+}
+
+fn fault_of(error: PushError) -> Fault {
+    match error {
+        PushError::Refused(fault) => fault,
+        PushError::Lost(_) => Fault::new(FaultCode::Unreachable, error.to_string()),
+        PushError::File(_) => Fault::new(FaultCode::Internal, error.to_string()),
     }
 }
 

@@ -3,24 +3,28 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use lineside_client::{Roster, Standing};
 use lineside_copies::{
-    KnownModels, KnownVersion, ListedMember, Manifest, Own, Plan, Store, StoredCopy, Wanted, plan,
+    DesiredState, Differences, Inventory, KnownModels, KnownVersion, ListedMember, Manifest, Own, Plan,
+    Store, StoredCopy, Wanted, plan,
 };
-use lineside_node::{ClusterModels, CopiedVersion, ModelUsage, VersionFiles, WithheldVersion};
+use lineside_node::{ClusterModels, CopiedVersion, ModelUsage, REMOVED, RepositoryVersion, VersionFiles};
 use lineside_wire::{
-    COPIES_MAX, ContentHash, MemberRow, ModelCopy, ModelInfo, ModelName, ModelVersion, NodeId, SharedModels,
+    COPIES_MAX, ContentHash, DesiredModel, Diagnostic, MemberRow, ModelCopy, ModelInfo, ModelName,
+    ModelVersion, NodeId, Severity, SharedModels, problem,
 };
 use tokio::time::Instant;
 
 use super::{
     COPIES_DIRECTORY, PieceServer,
+    desired::Records,
     loads::{ModelLoads, ServingVersion},
+    repository::{LateRollouts, idle, stamped},
     requests::Reply,
     server::{Request, VersionSource},
 };
@@ -29,10 +33,7 @@ use crate::{config::Config, lifecycle::data_dir::state_directory};
 /// Bytes that are hashed at a time: the others hear of small models before a large one is read.
 const HASHED_AT_ONCE: u64 = 64 << 20;
 
-type VersionKey = (ModelName, ModelVersion);
-
-/// What is told of a file whose content was removed.
-const REMOVED: &str = "was removed from the cluster, and this file was put here by a person";
+pub(super) type VersionKey = (ModelName, ModelVersion);
 
 /// Whether this is why a version does not serve: an order, and no trouble.
 #[must_use]
@@ -46,8 +47,14 @@ pub(crate) struct Situation {
     /// What serves here.
     pub(crate) files: Vec<Arc<VersionFiles>>,
     pub(crate) models: Vec<ModelInfo>,
-    /// A copy that has just come.
-    pub(crate) arrived: Option<StoredCopy>,
+    /// Every version in the repository; `None` before the node has looked.
+    pub(crate) versions: Option<Arc<Vec<RepositoryVersion>>>,
+    /// Copies that have just come.
+    pub(crate) arrived: Vec<StoredCopy>,
+    /// Another member's desired state.
+    pub(crate) heard: Vec<DesiredModel>,
+    /// Whether the desired states of all members have been heard.
+    pub(crate) is_synced: bool,
     /// What people want.
     pub(crate) requests: Vec<Request>,
     pub(crate) server: Arc<PieceServer>,
@@ -69,6 +76,11 @@ pub(crate) struct Decision {
     pub(crate) fetch: Vec<Wanted>,
     /// What a person has to look after.
     pub(crate) problem: Option<String>,
+    pub(crate) diagnostics: Vec<Diagnostic>,
+    /// The desired state, where it has changed.
+    pub(crate) desired: Option<Arc<DesiredState>>,
+    /// Responses to commands. They are sent once the others can hear of what they say.
+    pub(super) replies: Vec<Reply>,
     /// Whether there is more to be hashed.
     pub(crate) is_unfinished: bool,
     /// What people want of models that are not hashed yet.
@@ -87,6 +99,14 @@ pub(crate) struct Catalog {
     pub(crate) store: Store,
     pub(super) stored: Vec<StoredCopy>,
     pub(super) known: KnownModels,
+    pub(super) records: Records,
+    /// Both as they are on the disk.
+    saved: (KnownModels, Records),
+    /// The desired state that the others were told of, and its hash.
+    published: Option<(Arc<DesiredState>, ContentHash)>,
+    /// Every version in the repository, as last seen.
+    versions: Arc<Vec<RepositoryVersion>>,
+    late_rollouts: LateRollouts,
     /// Of what people put into the repository.
     manifests: BTreeMap<VersionKey, Hashed>,
     loads: ModelLoads,
@@ -111,8 +131,18 @@ impl Catalog {
     pub(crate) fn open(config: &Config, own: NodeId, memory_bytes: u64) -> io::Result<Self> {
         let (store, stored) = Store::open(&config.data_dir().join(COPIES_DIRECTORY))?;
         let known = KnownModels::load(store.directory());
+        let mut records = Records::load(store.directory())?;
+        let saved = (known.clone(), records.clone());
+        // A repository that cannot be read is the node's to report.
+        let versions = RepositoryVersion::list(&config.models_dir()).unwrap_or_default();
+        records.files.observe(&stamped(&versions), &records.desired);
         Ok(Self {
             own,
+            records,
+            saved,
+            published: None,
+            versions: Arc::new(versions),
+            late_rollouts: LateRollouts::default(),
             memory_bytes,
             labels: config.member.labels_by_name(),
             repository: std::fs::canonicalize(config.models_dir()).unwrap_or_else(|_| config.models_dir()),
@@ -129,7 +159,7 @@ impl Catalog {
     /// What the node begins with, before anything is heard of the others.
     pub(crate) fn at_start(&self) -> ClusterModels {
         let copies: Vec<_> = self.stored.iter().map(|stored| stored.copy.clone()).collect();
-        self.cluster_models(&plan(self.own(&copies, false), &[]))
+        self.cluster_models(&plan(self.own(&copies, false), &[]), &BTreeSet::new())
     }
 
     fn own<'a>(&'a self, copies: &'a [ModelCopy], is_settled: bool) -> Own<'a> {
@@ -138,6 +168,7 @@ impl Catalog {
             node: *own,
             copies,
             known,
+            desired: &self.records.desired,
             labels,
             memory_bytes: *memory_bytes,
             is_settled,
@@ -146,12 +177,97 @@ impl Catalog {
     }
 
     /// Takes in what is known now, does what has to be done on the disk, and says what follows.
-    pub(crate) fn decide(&mut self, situation: Situation) -> Decision {
-        let Situation { roster, files, models, arrived, requests, server, is_settled, usage, now } =
-            situation;
-        if let Some(arrived) = arrived {
+    pub(crate) fn decide(&mut self, mut situation: Situation) -> Decision {
+        self.take_in(&mut situation);
+        let Situation { roster, files, models, requests, server, is_settled, usage, now, .. } = situation;
+        let in_repository = stamped(&self.versions);
+        self.records.files.observe(&in_repository, &self.records.desired);
+        situation.heard.iter().for_each(|model| self.records.desired.merge(model));
+        let members: Vec<_> = roster.rows().iter().filter_map(listed).collect();
+        // Not before the desired state: earlier releases pass a rollback on as a removal, which would delete files.
+        if situation.is_synced {
+            self.known.merge(members.iter().flat_map(|member| &member.shared.removals), now_ms());
+        }
+        let is_unfinished = self.hash(&files);
+        let serving = self.serving(&files);
+        self.loads.look(usage, &serving, &members, (self.own, is_settled, now));
+        let mut copies = self.copies(&files, &models, &members);
+        let idle = idle(&in_repository, &copies);
+        if situation.is_synced {
+            let inventory = Inventory::new(self.own, &copies, &idle, &members);
+            self.records.files.reconcile(&mut self.records.desired, &mut self.known, &inventory, now_ms());
+        }
+        let is_hashed = |name: &ModelName| {
+            let mut own = files.iter().filter(|files| !files.is_copy && files.name == *name);
+            own.all(|files| self.manifests.contains_key(&key(files)))
+        };
+        let (requests, waiting): (Vec<_>, Vec<_>) =
+            requests.into_iter().partition(|request| situation.is_synced && is_hashed(request.name()));
+        let mut replies = Vec::new();
+        for request in requests {
+            replies.push(self.carry_out(request, (&copies, &idle), &members, &roster, &server));
+            copies = self.copies(&files, &models, &members);
+            // At once, for the members of earlier releases.
+            let inventory = Inventory::new(self.own, &copies, &idle, &members);
+            self.records.files.reconcile(&mut self.records.desired, &mut self.known, &inventory, now_ms());
+        }
+        let serving = files.iter().filter(|files| !files.is_copy).map(|files| key(files)).collect();
+        self.known.look_for_deleted(&serving, &self.records.desired);
+        let mut plan = plan(self.own(&copies, is_settled), &members);
+        // Before anything is deleted or confirmed.
+        let unsaved = self.save().err().map(|error| {
+            replies.iter_mut().for_each(|reply| reply.fail_unsaved(&error));
+            let message = format!("the desired state of models cannot be written to its disk: {error}");
+            Diagnostic {
+                severity: Severity::Problem,
+                about: problem::COPIES.to_owned(),
+                model: None,
+                message,
+            }
+        });
+        self.clean_up(&mut plan, &server, is_settled);
+        let name_of = |node: NodeId| {
+            roster
+                .rows()
+                .iter()
+                .find(|row| row.node == node)
+                .map_or_else(|| node.short(), |row| row.name.clone())
+        };
+        let differences = Differences {
+            desired: &self.records.desired,
+            known: &self.known,
+            inventory: &Inventory::new(self.own, &copies, &idle, &members),
+            files: &in_repository,
+            conflicts: &plan.conflicts,
+            name_of: &name_of,
+        };
+        let (problem, diagnostics) =
+            (differences.conflict(), differences.diagnostics(&mut self.records.files));
+        let late = self.late_rollouts.waiting(&roster, self.own, &copies, &models);
+        copies.retain(|copy| !plan.discard.contains(copy));
+        let desired = self.publish();
+        Decision {
+            shared: self.shared(copies, idle),
+            cluster: self.cluster_models(&plan, &late),
+            sources: self.sources(),
+            problem,
+            diagnostics: diagnostics.into_iter().chain(unsaved).collect(),
+            desired,
+            replies,
+            fetch: plan.fetch,
+            is_unfinished,
+            waiting,
+        }
+    }
+
+    /// Takes over the copies that have arrived and the listing of the repository, and drops pushes that were abandoned.
+    fn take_in(&mut self, Situation { arrived, versions, server, .. }: &mut Situation) {
+        for arrived in arrived.drain(..) {
             self.stored.retain(|stored| stored.repository != arrived.repository);
             self.stored.push(arrived);
+        }
+        if let Some(versions) = versions.take() {
+            self.versions = versions;
         }
         let given_up: Vec<_> =
             server.offered().values().filter(|offered| offered.is_given_up()).cloned().collect();
@@ -159,34 +275,16 @@ impl Catalog {
             server.offered().remove(&offered.partial.copy.manifest);
             offered.partial.abandon();
         }
-        let remembered = self.known.clone();
-        let members: Vec<_> = roster.rows().iter().filter_map(listed).collect();
-        let removals = members.iter().flat_map(|member| &member.shared.removals);
-        self.known.merge(removals, now_ms());
-        let is_unfinished = self.hash(&files);
-        let is_hashed = |name: &ModelName| {
-            let mut own = files.iter().filter(|files| !files.is_copy && files.name == *name);
-            own.all(|files| self.manifests.contains_key(&key(files)))
-        };
-        let (requests, waiting): (Vec<_>, Vec<_>) =
-            requests.into_iter().partition(|request| is_hashed(request.name()));
-        let serving = self.serving(&files);
-        self.loads.look(usage, &serving, &members, (self.own, is_settled, now));
-        let mut copies = self.copies(&files, &models, &members);
-        let mut replies = Vec::new();
-        if !requests.is_empty() {
-            for request in requests {
-                replies.push(self.carry_out(request, &copies, &members, &roster, &server));
-            }
-            copies = self.copies(&files, &models, &members);
-        }
-        let serving = files.iter().filter(|files| !files.is_copy);
-        self.known.look_for_deleted(
-            &serving.map(|files| (files.name.clone(), files.version)).collect::<BTreeSet<_>>(),
-        );
-        let mut plan = plan(self.own(&copies, is_settled), &members);
+    }
+
+    /// Deletes what the plan has no use for.
+    fn clean_up(&mut self, plan: &mut Plan, server: &PieceServer, is_settled: bool) {
+        let Records { desired, files } = &self.records;
         // A file that is here may still be loaded, or wait for an order to be.
-        plan.fetch.retain(|wanted| !self.known.has_file(&self.repository, &wanted.copy));
+        plan.fetch.retain(|Wanted { copy, .. }| {
+            files.withheld(desired, &copy.name, copy.version).is_some()
+                || !self.known.has_file(&self.repository, copy)
+        });
         for copy in &plan.discard {
             self.discard(copy);
         }
@@ -196,28 +294,43 @@ impl Catalog {
             let fetched = plan.fetch.iter().map(|wanted| &wanted.copy);
             self.store.clear_up(&fetched.chain(&offered).collect::<Vec<_>>());
         }
-        if self.known != remembered
-            && let Err(error) = self.known.save(self.store.directory())
-        {
-            tracing::warn!(%error, "what is known of models cannot be kept for the next start");
+    }
+
+    /// Writes what has changed for the next start.
+    fn save(&mut self) -> io::Result<()> {
+        if self.records != self.saved.1 {
+            self.records.save(self.store.directory())?;
+            self.saved.1 = self.records.clone();
         }
-        replies.into_iter().for_each(Reply::send);
-        let mut shared = SharedModels {
-            copies: copies.into_iter().filter(|copy| !plan.discard.contains(copy)).collect(),
+        if self.known != self.saved.0 {
+            self.known.save(self.store.directory())?;
+            self.saved.0 = self.known.clone();
+        }
+        Ok(())
+    }
+
+    /// The desired state, if it differs from the one that the others were told of.
+    fn publish(&mut self) -> Option<Arc<DesiredState>> {
+        let desired = &self.records.desired;
+        if self.published.as_ref().is_some_and(|(published, _)| **published == *desired) {
+            return None;
+        }
+        Some(Arc::clone(&self.published.insert((Arc::new(desired.clone()), desired.digest())).0))
+    }
+
+    fn shared(
+        &self,
+        mut copies: Vec<ModelCopy>,
+        idle: BTreeMap<ModelName, Vec<ModelVersion>>,
+    ) -> SharedModels {
+        copies.truncate(COPIES_MAX);
+        SharedModels {
+            copies,
             removals: self.known.removals.clone(),
             labels: self.labels.clone(),
             memory_bytes: self.memory_bytes,
-            desired: None,
-        };
-        shared.copies.truncate(COPIES_MAX);
-        Decision {
-            shared,
-            cluster: self.cluster_models(&plan),
-            sources: self.sources(),
-            problem: problem(&plan, &roster),
-            fetch: plan.fetch,
-            is_unfinished,
-            waiting,
+            desired: self.published.as_ref().map(|(_, digest)| *digest),
+            idle,
         }
     }
 
@@ -251,7 +364,7 @@ impl Catalog {
             let by_hand = self.manifests.get(&key(files)).filter(|_| !files.is_copy);
             let manifest = match by_hand {
                 Some(hashed) => hashed.manifest.as_ref()?.hash(),
-                None => self.stored.iter().find(|stored| is_of(files, &stored.repository))?.copy.manifest,
+                None => self.stored.iter().find(|stored| is_of(files, stored))?.copy.manifest,
             };
             Some(ServingVersion { files, manifest })
         });
@@ -298,8 +411,8 @@ impl Catalog {
                 why_more,
             });
         }
-        for StoredCopy { copy, repository, .. } in &self.stored {
-            let serving = files.iter().find(|files| is_of(files, repository));
+        for stored @ StoredCopy { copy, .. } in &self.stored {
+            let serving = files.iter().find(|files| is_of(files, stored));
             let memory_bytes = memory(&copy.name, copy.version).max(copy.memory_bytes);
             let mut told = ModelCopy { memory_bytes, serves: serving.is_some(), ..copy.clone() };
             // Its own settings say how many machines shall have it, and which.
@@ -334,34 +447,21 @@ impl Catalog {
         }
     }
 
-    fn cluster_models(&self, plan: &Plan) -> ClusterModels {
-        let copied = |copy: &ModelCopy| {
-            let is_it = |stored: &&StoredCopy| {
-                stored.copy.manifest == copy.manifest
-                    && stored.copy.name == copy.name
-                    && stored.copy.version == copy.version
-            };
-            let stored = self.stored.iter().find(is_it)?;
-            Some(CopiedVersion {
-                name: copy.name.clone(),
-                version: copy.version,
+    /// What the node is to serve. The versions in `late` wait for the one that their rollout compares them with.
+    fn cluster_models(&self, plan: &Plan, late: &BTreeSet<VersionKey>) -> ClusterModels {
+        fn id(copy: &ModelCopy) -> (&ModelName, ModelVersion, ContentHash) {
+            (&copy.name, copy.version, copy.manifest)
+        }
+        let serve: BTreeSet<_> = plan.serve.iter().map(id).collect();
+        let copies = self.stored.iter().filter(|stored| serve.contains(&id(&stored.copy))).map(|stored| {
+            CopiedVersion {
+                name: stored.copy.name.clone(),
+                version: stored.copy.version,
                 repository: stored.repository.clone(),
-            })
-        };
-        let removed = self.known.versions.iter().filter(|known| {
-            !known.deleted
-                && !known.has_changed()
-                && self.known.removal(&known.name, known.version, known.manifest).is_some()
+            }
         });
-        let withheld = removed.map(|KnownVersion { name, version, .. }| WithheldVersion {
-            name: name.clone(),
-            version: *version,
-            reason: format!(
-                "{name} version {version} {REMOVED}: delete it, or \
-                 bring it back with `lineside models restore {name} --version {version}`"
-            ),
-        });
-        ClusterModels { copies: plan.serve.iter().filter_map(copied).collect(), withheld: withheld.collect() }
+        let copies = copies.filter(|copy| !late.contains(&(copy.name.clone(), copy.version)));
+        ClusterModels { copies: copies.collect(), withheld: self.withheld(&self.versions, late) }
     }
 
     fn sources(&self) -> BTreeMap<ContentHash, VersionSource> {
@@ -377,9 +477,12 @@ impl Catalog {
     }
 }
 
-/// Whether files that serve are those of the copy in this repository.
-fn is_of(files: &VersionFiles, repository: &Path) -> bool {
-    files.is_copy && files.files.values().any(|file| file.starts_with(repository))
+/// Whether files that serve are those of this copy.
+fn is_of(files: &VersionFiles, stored: &StoredCopy) -> bool {
+    // Names first: paths take far longer to compare, and this runs for every pair.
+    files.is_copy
+        && files.name == stored.copy.name
+        && files.files.values().any(|file| file.starts_with(&stored.repository))
 }
 
 fn key(files: &VersionFiles) -> VersionKey {
@@ -390,18 +493,6 @@ fn listed(row: &MemberRow) -> Option<ListedMember<'_>> {
     let member = row.member.as_ref()?;
     let is_present = row.state.parse().is_ok_and(Standing::is_present) && !member.draining;
     Some(ListedMember { node: row.node, is_present, shared: member.shared.as_deref()? })
-}
-
-/// What has to be told to a person, of the first version that it is about.
-fn problem(plan: &Plan, roster: &Roster) -> Option<String> {
-    let conflict = plan.conflicts.first()?;
-    let ModelCopy { name, version, .. } = &conflict.here;
-    let origin = roster.rows().iter().find(|row| row.node == conflict.elsewhere.origin);
-    let origin = origin.map_or_else(|| conflict.elsewhere.origin.short(), |row| row.name.clone());
-    Some(format!(
-        "{name} version {version} is another file here than the one that came from {origin}, which the other members have: \
-         give this one a version number of its own, or delete it here"
-    ))
 }
 
 pub(super) fn now_ms() -> u64 {

@@ -8,7 +8,7 @@ use lineside_discovery::Discovery;
 use lineside_disk::FileWorker;
 use lineside_mesh::Mesh;
 use lineside_node::{Node, yield_to_the_network};
-use lineside_wire::{MemberRow, SharedModels};
+use lineside_wire::{MemberRow, ModelName, ModelVersion, RolloutState, SharedModels, problem};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep},
@@ -17,8 +17,10 @@ use tokio::{
 use super::{
     Catalog, PieceServer,
     catalog::{Decision, Situation},
+    desired::DesiredSync,
     fetcher::Fetcher,
     fetches::Fetches,
+    requests::Reply,
     server::Request,
 };
 use crate::cluster::{local_member::LocalMember, state::ClusterState};
@@ -28,6 +30,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// Shortest time between two looks: members that start tell something new many times a second.
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// Further time between two looks, for each version here. A look costs time for every version, and a node that joins would
+/// otherwise look once for each one that arrives or loads: the square of their number.
+const PAUSE_PER_VERSION: Duration = Duration::from_millis(5);
 
 /// How long no member may have been missing before a copy is given up that others have: in a partition copies grow, and
 /// never shrink.
@@ -57,31 +63,34 @@ impl ModelSharing {
             self;
         let mut members = cluster_state.changed();
         let mut models = node.changed();
-        let mut fetches = Fetches::new(Fetcher {
-            own: local.state().node,
-            mesh,
-            store: catalog.store.clone(),
-            server: Arc::clone(&server),
-            files: FileWorker::default(),
-        });
-        let mut arrived = None;
+        let own = local.state().node;
+        let mut sync = DesiredSync::new(own, mesh.clone());
+        let (store, files) = (catalog.store.clone(), FileWorker::default());
+        let mut fetches = Fetches::new(Fetcher { own, mesh, store, server: Arc::clone(&server), files });
+        let mut arrived = Vec::new();
         let mut asked = Vec::new();
         // Whoever has just started does not know who is missing.
         let mut missing_at = Instant::now();
         loop {
             members.borrow_and_update();
-            models.borrow_and_update();
+            let is_listed = cluster_state.is_complete();
             let roster = cluster_state.roster();
             if roster.rows().iter().any(is_missing) {
                 missing_at = Instant::now();
             }
+            let heard = sync.fetch(&roster).await;
+            models.borrow_and_update();
+            let is_synced = is_listed && sync.is_complete(&roster);
             let situation = Situation {
                 roster: Arc::clone(&roster),
                 files: node.version_files(),
                 models: node.models(),
+                versions: node.repository_versions(),
                 usage: (node.usage(), node.load().slots),
                 now: Instant::now(),
-                arrived: arrived.take(),
+                arrived: std::mem::take(&mut arrived),
+                heard,
+                is_synced,
                 requests: std::mem::take(&mut asked),
                 server: Arc::clone(&server),
                 is_settled: missing_at + SETTLED_AFTER <= Instant::now(),
@@ -90,7 +99,8 @@ impl ModelSharing {
                 let decision = catalog.decide(situation);
                 (catalog, decision)
             });
-            let (returned, decision) = match decided.await {
+            let mut decision: Decision;
+            (catalog, decision) = match decided.await {
                 Ok(decided) => decided,
                 Err(error) => {
                     tracing::error!(%error, "models are no longer shared, until this member is started again");
@@ -100,42 +110,42 @@ impl ModelSharing {
                     return std::future::pending().await;
                 }
             };
-            catalog = returned;
-            let Decision { mut shared, cluster, sources, fetch, problem: trouble, is_unfinished, waiting } =
-                decision;
-            asked.extend(waiting);
-            server.set_sources(sources);
-            node.set_cluster_models(cluster);
-            fetches.follow(&fetch, &roster);
-            fetches.tell_partial(&mut shared);
-            problem.store(trouble.or(fetches.problem()).map(Arc::new));
-            if let Some(state) = local.change(|state| state.shared = Some(Box::new(shared))) {
+            asked.extend(decision.waiting);
+            server.publish(decision.sources, decision.desired);
+            decision.shared.desired.into_iter().for_each(|digest| sync.contains(digest));
+            node.set_cluster_models(decision.cluster);
+            fetches.follow(decision.fetch, &roster);
+            fetches.tell_partial(&mut decision.shared);
+            problem.store(decision.problem.or(fetches.problem()).map(Arc::new));
+            let versions = u32::try_from(decision.shared.copies.len()).unwrap_or(u32::MAX);
+            let changed = local.change(|state| state.shared = Some(Box::new(decision.shared)));
+            if let Some(state) = local.set_diagnostics(problem::COPIES, decision.diagnostics).or(changed) {
                 discovery.own(state);
             }
-            if is_unfinished {
+            decision.replies.into_iter().for_each(Reply::send);
+            if decision.is_unfinished || sync.has_more(&roster) {
                 // Many files take minutes, and people wait for seconds.
                 while let Ok(request) = requests.try_recv() {
                     asked.push(request);
                 }
                 continue;
             }
-            let wait = fetches.wait().min(LOOK_EVERY);
+            let wait = if is_synced { fetches.wait().min(LOOK_EVERY) } else { PAUSE };
+            let pause = PAUSE + PAUSE_PER_VERSION * versions;
+            let changed = async {
+                tokio::select! {
+                    () = news(&mut members, &cluster_state, &roster) => {}
+                    changed = models.changed() => changed?,
+                    () = sleep(wait) => {}
+                }
+                sleep(pause).await;
+                Ok::<(), watch::error::RecvError>(())
+            };
             tokio::select! {
-                Some(request) = requests.recv() => {
-                    asked.push(request);
-                    continue;
-                }
-                () = news(&mut members, &cluster_state, &roster) => {}
-                changed = models.changed() => if changed.is_err() { return "the node" },
-                fetched = fetches.ended() => {
-                    arrived = fetched;
-                    if arrived.is_some() {
-                        continue;
-                    }
-                }
-                () = sleep(wait) => {}
+                Some(request) = requests.recv(), if asked.len() < requests.max_capacity() => asked.push(request),
+                changed = changed => if changed.is_err() { return "the node" },
+                () = fetches.run(&mut arrived, pause) => {}
             }
-            sleep(PAUSE).await;
         }
     }
 }
@@ -152,12 +162,20 @@ async fn news(members: &mut watch::Receiver<()>, cluster_state: &ClusterState, b
                 && now.state == then.state
                 && now.address == then.address
                 && shared_of(now) == shared_of(then)
+                && rollouts_of(now).eq(rollouts_of(then))
         };
         if rows.len() != known.len() || !rows.iter().zip(known).all(says_the_same) {
             return;
         }
         sleep(PAUSE).await;
     }
+}
+
+fn rollouts_of(row: &MemberRow) -> impl Iterator<Item = (&ModelName, ModelVersion, RolloutState)> {
+    let models = row.member.iter().flat_map(|member| &member.models);
+    models.filter_map(|model| {
+        Some((&model.name, model.version, model.engine.as_ref()?.rollout.as_ref()?.state))
+    })
 }
 
 fn shared_of(row: &MemberRow) -> Option<(bool, Option<&SharedModels>)> {

@@ -1,11 +1,15 @@
 //! What is fetched from other members, and when it is tried again.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use lineside_client::Roster;
 use lineside_copies::{StoredCopy, Wanted};
-use lineside_wire::{COPIES_MAX, ContentHash, ModelCopy, PIECE_BYTES, SharedModels};
-use tokio::{sync::watch, task::JoinSet, time::Instant};
+use lineside_wire::{COPIES_MAX, ContentHash, ModelCopy, NodeId, PIECE_BYTES, SharedModels};
+use tokio::{
+    sync::watch,
+    task::JoinSet,
+    time::{Instant, timeout_at},
+};
 
 use super::fetcher::{FetchError, Fetcher, Holders};
 
@@ -20,6 +24,9 @@ const TOLD_WHILE_FETCHED: u64 = 8 * PIECE_BYTES as u64;
 pub(super) struct Fetches {
     fetcher: Fetcher,
     running: Option<Running>,
+    /// Still to be fetched by the last plan, the running one included, and where the members are.
+    wanted: Vec<Wanted>,
+    addresses: BTreeMap<NodeId, SocketAddr>,
     /// Of those that are still wanted.
     failures: BTreeMap<ContentHash, Failure>,
 }
@@ -40,20 +47,49 @@ struct Failure {
 
 impl Fetches {
     pub(super) const fn new(fetcher: Fetcher) -> Self {
-        Self { fetcher, running: None, failures: BTreeMap::new() }
+        Self {
+            fetcher,
+            running: None,
+            wanted: Vec::new(),
+            addresses: BTreeMap::new(),
+            failures: BTreeMap::new(),
+        }
+    }
+
+    /// Takes over a new plan.
+    pub(super) fn follow(&mut self, wanted: Vec<Wanted>, roster: &Roster) {
+        self.failures.retain(|manifest, _| wanted.iter().any(|wanted| wanted.copy.manifest == *manifest));
+        self.addresses = roster.rows().iter().map(|row| (row.node, row.address)).collect();
+        self.wanted = wanted;
+        self.begin();
+    }
+
+    /// Fetches one version after another into `arrived`. Returns when the first of them has waited for `pause`, when none is
+    /// left, or when one has failed; never while there is nothing to fetch. Cancel safe.
+    pub(super) async fn run(&mut self, arrived: &mut Vec<StoredCopy>, pause: Duration) {
+        let mut ended = self.ended().await;
+        let until = Instant::now() + pause;
+        while let Some(stored) = ended {
+            self.wanted.retain(|wanted| !is_same(&wanted.copy, &stored.copy));
+            arrived.push(stored);
+            self.begin();
+            if self.running.is_none() {
+                return;
+            }
+            ended = timeout_at(until, self.ended()).await.ok().flatten();
+        }
     }
 
     /// Begins to fetch the first version that is due, unless one is under way that is still wanted.
-    pub(super) fn follow(&mut self, fetch: &[Wanted], roster: &Roster) {
-        self.failures.retain(|manifest, _| fetch.iter().any(|wanted| wanted.copy.manifest == *manifest));
-        let addresses: BTreeMap<_, _> = roster.rows().iter().map(|row| (row.node, row.address)).collect();
+    fn begin(&mut self) {
+        let (fetch, addresses) = (&self.wanted, &self.addresses);
         let holders = |wanted: &Wanted| Holders {
             whole: wanted.whole.clone(),
             fetching: wanted.fetching.clone(),
             addresses: addresses.clone(),
         };
         if let Some(now) = &self.running {
-            if let Some(wanted) = fetch.iter().find(|wanted| wanted.copy.manifest == now.copy.manifest) {
+            if let Some(wanted) = fetch.iter().find(|wanted| is_same(&wanted.copy, &now.copy)) {
                 now.holders.send_if_modified(|known| {
                     let holders = holders(wanted);
                     let is_new = *known != holders;
@@ -97,7 +133,7 @@ impl Fetches {
     }
 
     /// Waits for the end of what is being fetched; for ever, where there is nothing. Gives the copy, if it came. Cancel safe.
-    pub(super) async fn ended(&mut self) -> Option<StoredCopy> {
+    async fn ended(&mut self) -> Option<StoredCopy> {
         let Some(Running { copy, task, .. }) = &mut self.running else { return std::future::pending().await };
         let fetched = match task.join_next().await {
             Some(Ok(fetched)) => fetched,
@@ -130,4 +166,9 @@ impl Fetches {
         let again = Instant::now() + wait;
         self.failures.insert(copy.manifest, Failure { times: times + 1, again, reason });
     }
+}
+
+/// Two models, or two versions of one, may have the same content.
+fn is_same(a: &ModelCopy, b: &ModelCopy) -> bool {
+    (&a.name, a.version, a.manifest) == (&b.name, b.version, b.manifest)
 }

@@ -9,11 +9,14 @@
 //! ```
 
 mod catalog;
+mod desired;
 mod driver;
 mod fetcher;
 mod fetches;
+mod inherit;
 mod loads;
 mod push;
+mod repository;
 mod requests;
 pub(crate) mod rollouts;
 mod server;
@@ -24,10 +27,11 @@ use lineside_disk as disk;
 pub(crate) use catalog::Catalog;
 pub use catalog::is_by_removal;
 pub(crate) use driver::{ModelSharing, SharingProblem, on_thread};
-pub use push::{Push, PushError};
+pub use inherit::Inheritance;
+pub use push::{Push, PushError, push_targets};
 pub(crate) use server::{PieceServer, Request as ModelRequest};
 pub(crate) use signatures::{follow_trust, only_signed};
-pub use signatures::{signature_path, signed_contents};
+pub use signatures::{inherited_signature_path, signature_path, signed_contents};
 
 use crate::{config::Config, lifecycle::data_dir::state_directory};
 

@@ -3,11 +3,12 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use lineside_client::Standing;
 use lineside_copies::{Manifest, read_piece};
 use lineside_disk::FileWorker;
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound, Reply};
 use lineside_wire::{
-    Empty, Fault, ModelName, ModelVersion, OfferParams, OfferResult, PIECE_BYTES, PayloadBuilder,
+    Empty, Fault, MemberRow, ModelName, ModelVersion, OfferParams, OfferResult, PIECE_BYTES, PayloadBuilder,
     PieceParams, decode_part, method,
 };
 use serde::Serialize;
@@ -15,6 +16,9 @@ use tokio::time::timeout;
 
 /// Longest wait for an answer: a member's disk may be slow.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+
+/// Longest wait for an offer with a validation run, in which the member loads the model.
+const VALIDATED_WITHIN: Duration = Duration::from_secs(600);
 
 /// Pieces that are on their way at once.
 const SENT_AT_ONCE: usize = 3;
@@ -46,6 +50,24 @@ pub struct Push {
     pub manifest: Arc<Manifest>,
     /// By the paths of the manifest.
     pub files: Arc<BTreeMap<String, PathBuf>>,
+    /// Whether the member rejects a version that does not load, or that loses a task of the one before.
+    pub validate: bool,
+}
+
+/// The members that take pushes and other commands on models, in the order in which to ask them.
+///
+/// The order is the same for every caller, so that pushes at the same time meet on one member, which numbers them.
+#[must_use]
+pub fn push_targets(rows: &[MemberRow]) -> Vec<&MemberRow> {
+    let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
+    let mut sharing: Vec<_> = alive
+        .filter_map(|row| {
+            Some((row.member.as_ref().filter(|member| !member.draining)?.shared.as_ref()?, row))
+        })
+        .collect();
+    // Members of earlier releases come last: they neither validate nor record a change.
+    sharing.sort_by_key(|(shared, row)| (shared.desired.is_none(), &row.name, row.node));
+    sharing.into_iter().map(|(_, row)| row).collect()
 }
 
 impl Push {
@@ -92,10 +114,10 @@ impl Push {
     ) -> Result<OfferResult, PushError> {
         let mut call = Outbound::new(
             method::MODELS_OFFER,
-            OfferParams { name: self.name.clone(), version, by: self.by.clone() },
+            OfferParams { name: self.name.clone(), version, by: self.by.clone(), validate: self.validate },
         );
         call.payload.push(self.manifest.document().to_payload());
-        let reply = ask(mesh, to, call).await?;
+        let reply = ask(mesh, to, call, if self.validate { VALIDATED_WITHIN } else { ANSWER_WITHIN }).await?;
         decode_part(&reply.result).map_err(PushError::Refused)
     }
 
@@ -117,17 +139,22 @@ impl Push {
         let mut payload = PayloadBuilder::new();
         payload.push(bytes.into());
         let call = Outbound { payload, ..Outbound::new(method::MODELS_PUT, params) };
-        let reply = ask(mesh, to, call).await?;
+        let reply = ask(mesh, to, call, ANSWER_WITHIN).await?;
         decode_part::<Empty>(&reply.result).map_err(PushError::Refused)?;
         Ok(length)
     }
 }
 
-async fn ask<P: Serialize>(mesh: &Mesh, to: Destination, call: Outbound<P>) -> Result<Reply, PushError> {
-    match timeout(ANSWER_WITHIN, mesh.call(to, call)).await {
+async fn ask<P: Serialize>(
+    mesh: &Mesh,
+    to: Destination,
+    call: Outbound<P>,
+    within: Duration,
+) -> Result<Reply, PushError> {
+    match timeout(within, mesh.call(to, call)).await {
         Ok(Ok(reply)) => Ok(reply),
         Ok(Err(CallFailure::Fault { fault, .. })) => Err(PushError::Refused(fault)),
         Ok(Err(lost)) => Err(PushError::Lost(lost.to_string())),
-        Err(_) => Err(PushError::Lost(format!("nothing for {ANSWER_WITHIN:?}"))),
+        Err(_) => Err(PushError::Lost(format!("nothing for {within:?}"))),
     }
 }

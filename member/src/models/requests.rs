@@ -1,124 +1,186 @@
-//! What people want of the cluster's models: bring one in, remove one, bring it back. Blocks, as the catalog does.
+//! Operators' commands on the cluster's models: push, remove, restore, roll back. Blocks, as the catalog does.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
 
 use lineside_client::Roster;
-use lineside_copies::{ListedMember, Manifest, StoreError};
+use lineside_copies::{Author, Commands, Inventory, ListedMember, Manifest, StoreError, is_removed};
+use lineside_node::{Capabilities, is_by_order};
 use lineside_wire::{
-    ContentHash, Fault, FaultCode, ModelCopy, ModelManifest, ModelName, ModelRemoval, ModelVersion,
-    OfferParams, OfferResult, RemoveParams, RemoveResult,
+    Fault, FaultCode, ModelCopy, ModelInfo, ModelManifest, ModelName, ModelState, ModelVersion, OfferParams,
+    OfferResult, RemoveResult, RollbackResult, RolloutState, VersionState,
 };
 
 use super::{
     Catalog, PieceServer,
     catalog::now_ms,
-    server::{Answer, Fetching, Request},
+    server::{Answer, Fetching, Offered, Request},
 };
 
 /// Versions that are brought in at one time: each has a person who waits.
 const OFFERED_MAX: usize = 16;
 
-/// An answer. It is sent when what it says is on the disk: a member that dies behind it must know it when it is back.
+/// Most version numbers that a rollback skips for one rollout: numbers may be dates, far apart.
+const SKIPPED_MAX: usize = 64;
+
+/// A response. It is sent when what it says is on the disk: a member that dies behind it must know it when it is back.
 pub(super) enum Reply {
-    Offer(Answer<OfferResult>, Result<OfferResult, Fault>),
+    Offer(Answer<Offered>, Result<Offered, Fault>),
     Remove(Answer<RemoveResult>, Result<RemoveResult, Fault>),
+    Rollback(Answer<RollbackResult>, Result<RollbackResult, Fault>),
 }
 
 impl Reply {
-    /// Answers. Who asked may have gone; it is done all the same.
+    /// Responds. The caller may have gone; it is done all the same.
     pub(super) fn send(self) {
         match self {
             Self::Offer(answer, offered) => drop(answer.send(offered)),
             Self::Remove(answer, removed) => drop(answer.send(removed)),
+            Self::Rollback(answer, rolled_back) => drop(answer.send(rolled_back)),
+        }
+    }
+
+    /// Turns a confirmed change into an error, because it could not be written.
+    pub(super) fn fail_unsaved(&mut self, error: &io::Error) {
+        let text = format!(
+            "the change is in force, and a restart may undo it: this member cannot write it ({error})"
+        );
+        let fault = Fault::new(FaultCode::Internal, text);
+        match self {
+            Self::Offer(_, Ok(Offered::Result(result))) if !result.missing.is_empty() => {}
+            Self::Offer(_, outcome @ Ok(Offered::Result(_))) => *outcome = Err(fault),
+            Self::Remove(_, outcome @ Ok(_)) => *outcome = Err(fault),
+            Self::Rollback(_, outcome @ Ok(_)) => *outcome = Err(fault),
+            Self::Offer(..) | Self::Remove(..) | Self::Rollback(..) => {}
         }
     }
 }
 
+/// The versions of a pushed model in the cluster.
+struct Existing<'a> {
+    /// What any member has or had: its number is taken.
+    everywhere: Vec<&'a ModelCopy>,
+    /// What can be copied now.
+    there: Vec<&'a ModelCopy>,
+    /// What the nodes list, also those that do not share their models.
+    listed: Vec<&'a ModelInfo>,
+    /// The highest version that lies in a repository without serving.
+    idle: Option<ModelVersion>,
+}
+
 impl Catalog {
-    /// Does what a person wants, as far as it can be done, and gives the answer. `copies` is what is here.
+    /// Carries out a command, as far as that can be done, and gives the response. `copies` and `idle` are what is here.
     pub(super) fn carry_out(
         &mut self,
         request: Request,
-        copies: &[ModelCopy],
+        (copies, idle): (&[ModelCopy], &BTreeMap<ModelName, Vec<ModelVersion>>),
         members: &[ListedMember<'_>],
         roster: &Roster,
         server: &PieceServer,
     ) -> Reply {
-        // Of members that are off, what they had: its version has a number that is taken.
-        let others = members.iter().filter(|member| member.node != self.own);
-        let everywhere: Vec<_> =
-            copies.iter().chain(others.flat_map(|member| &member.shared.copies)).collect();
-        // What can be copied from now: what was just removed may be deleted there in this moment.
-        let is_removed =
-            |copy: &&ModelCopy| self.known.removal(&copy.name, copy.version, copy.manifest).is_some();
-        let present = members.iter().filter(|member| member.is_present && member.node != self.own);
-        let present = present.flat_map(|member| &member.shared.copies).filter(|copy| !is_removed(copy));
-        let there: Vec<_> = copies.iter().chain(present).filter(|copy| !copy.partial).collect();
+        let inventory = Inventory::new(self.own, copies, idle, members);
         match request {
             Request::Offer { params, manifest, by, answer } => {
-                // Also those of members that do not share theirs.
-                let served = roster.models().iter().filter(|model| model.name == params.name);
-                let highest = served.map(|model| model.version).max();
-                let offered = self.offer(&params, manifest, (&everywhere, &there), highest, server);
-                if let Ok(OfferResult { version, manifest, missing }) = &offered
-                    && missing.is_empty()
-                {
-                    tracing::info!(model = %params.name, %version, %manifest, by, "brought into the cluster");
-                    self.note_model((&params.name, *version, *manifest), params.by.as_deref(), &by);
-                }
+                let name = &params.name;
+                let existing = self.existing(name, copies, members, roster, &inventory);
+                let offered = self.offer(&params, manifest, &existing, server).and_then(|offered| {
+                    if let Offered::Result(OfferResult { version, manifest, missing }) = &offered
+                        && missing.is_empty()
+                    {
+                        self.commands(&inventory, params.by.as_deref().unwrap_or(&by))
+                            .push(name, *version, *manifest)?;
+                        tracing::info!(model = %name, %version, %manifest, by, "brought into the cluster");
+                        self.note_model((name, *version, *manifest), params.by.as_deref(), &by);
+                    }
+                    Ok(offered)
+                });
                 Reply::Offer(answer, offered)
             }
             Request::Remove { params, by, answer } => {
-                let removed = self.remove(&params, &everywhere);
-                for ModelRemoval { name, version, manifest, restored, .. } in
-                    removed.iter().flat_map(|result| &result.removals)
-                {
-                    let what = if *restored { "brought back" } else { "removed from the cluster" };
-                    tracing::info!(model = %name, %version, %manifest, by, "{what}");
+                let removed = self.commands(&inventory, &by).remove(&params);
+                for version in removed.iter().flat_map(|result| &result.versions) {
+                    let what = if params.restore { "brought back" } else { "removed from the cluster" };
+                    tracing::info!(model = %params.name, %version, by, "{what}");
                 }
                 Reply::Remove(answer, removed)
+            }
+            Request::Rollback { params, by, answer } => {
+                let broken = broken_versions(roster, &params.name, params.to.is_none());
+                let outcome = self.commands(&inventory, &by).roll_back(&params.name, params.to, &broken);
+                if let Ok(RollbackResult { version, .. }) = &outcome {
+                    tracing::info!(model = %params.name, %version, by, "rolled back");
+                }
+                Reply::Rollback(answer, outcome)
             }
         }
     }
 
-    /// `everywhere` is what any member has or had, `there` what can be copied now.
+    fn commands<'a>(&'a mut self, inventory: &'a Inventory<'a>, by: &'a str) -> Commands<'a> {
+        let author = Author { node: self.own, by, now_ms: now_ms() };
+        Commands { desired: &mut self.records.desired, known: &self.known, inventory, author }
+    }
+
+    fn existing<'a>(
+        &self,
+        name: &ModelName,
+        copies: &'a [ModelCopy],
+        members: &[ListedMember<'a>],
+        roster: &'a Roster,
+        inventory: &Inventory<'_>,
+    ) -> Existing<'a> {
+        let others = || members.iter().filter(|member| member.node != self.own);
+        let is_named = |copy: &&ModelCopy| copy.name.as_str().eq_ignore_ascii_case(name.as_str());
+        let everywhere = copies.iter().chain(others().flat_map(|member| &member.shared.copies));
+        // What was just removed may be deleted there in this moment.
+        let present = others().filter(|member| member.is_present).flat_map(|member| &member.shared.copies);
+        let present = present.filter(|copy| !is_removed(&self.records.desired, &self.known, copy));
+        Existing {
+            everywhere: everywhere.filter(is_named).collect(),
+            there: copies.iter().chain(present).filter(|copy| copy.name == *name && !copy.partial).collect(),
+            listed: roster.models().iter().filter(|model| model.name == *name).collect(),
+            idle: inventory.idle(name).max(),
+        }
+    }
+
     fn offer(
         &mut self,
         params: &OfferParams,
         document: ModelManifest,
-        (everywhere, there): (&[&ModelCopy], &[&ModelCopy]),
-        highest: Option<ModelVersion>,
+        existing: &Existing<'_>,
         server: &PieceServer,
-    ) -> Result<OfferResult, Fault> {
+    ) -> Result<Offered, Fault> {
         let OfferParams { name, version, .. } = params;
         let manifest = Manifest::offered(document)
             .map_err(|error| Fault::new(FaultCode::InvalidParams, error.to_string()))?;
         let hash = manifest.hash();
-        let result = |version, missing| OfferResult { version, manifest: hash, missing };
-        let of_name = || everywhere.iter().filter(|copy| copy.name == *name);
-        let in_other_letters = everywhere
-            .iter()
-            .find(|copy| copy.name != *name && copy.name.as_str().eq_ignore_ascii_case(name.as_str()));
-        if let Some(other) = in_other_letters {
+        let result = |version, missing| Offered::Result(OfferResult { version, manifest: hash, missing });
+        if let Some(other) = existing.everywhere.iter().find(|copy| copy.name != *name) {
             return Err(refused(format!(
                 "there is a model {} already, and two names that differ only in capital letters would be taken for each \
                  other: push it as {}",
                 other.name, other.name
             )));
         }
-        let is_removed =
-            |copy: &ModelCopy| self.known.removal(&copy.name, copy.version, copy.manifest).is_some();
-        let kept = of_name().filter(|copy| !copy.partial && !is_removed(copy)).map(|copy| copy.version);
-        let newest = kept.chain(highest).max();
+        let desired = &self.records.desired;
+        let is_active = |version: &ModelVersion| desired.state(name, *version) == VersionState::Active;
+        let kept = || existing.everywhere.iter().filter(|copy| !is_removed(desired, &self.known, copy));
+        let listed = || existing.listed.iter().map(|model| model.version);
+        let newest = kept()
+            .filter(|copy| !copy.partial)
+            .map(|copy| copy.version)
+            .chain(listed())
+            .filter(is_active)
+            .max();
         // Whoever pushes what an earlier version had wants it to serve again, as the latest does.
         let is_meant = |number: ModelVersion| match version {
             Some(wanted) => *wanted == number,
             None => newest.is_none_or(|newest| newest <= number),
         };
-        let same =
-            there.iter().find(|copy| copy.name == *name && copy.manifest == hash && is_meant(copy.version));
-        if let Some(same) = same {
-            self.restore(&same.name, same.version, hash);
+        if let Some(same) = existing.there.iter().find(|copy| copy.manifest == hash && is_meant(copy.version))
+        {
             return Ok(result(same.version, Vec::new()));
         }
         let offered = server.offered().get(&hash).cloned();
@@ -127,34 +189,46 @@ impl Catalog {
                 && version.is_none_or(|version| version == offered.partial.copy.version)
         });
         // The same content has the number that it had.
-        let known = of_name().find(|copy| copy.manifest == hash && is_meant(copy.version));
-        let known = known.map(|copy| copy.version);
-        let number = match (&offered, version.or(known)) {
+        let known = existing.everywhere.iter().find(|copy| copy.manifest == hash && is_meant(copy.version));
+        let number = match (&offered, version.or(known.map(|copy| copy.version))) {
             (Some(offered), _) => offered.partial.copy.version,
             (None, Some(version)) => version,
             (None, None) => {
                 let removed = self.known.removals.iter().filter(|removal| removal.name == *name);
-                let taken = of_name().map(|copy| copy.version).chain(removed.map(|removal| removal.version));
-                next_version(taken.chain(highest), server, name)
+                let recorded = desired.versions(name).iter().map(|entry| entry.version);
+                let taken =
+                    existing.everywhere.iter().map(|copy| copy.version).chain(recorded).chain(listed());
+                next_version(
+                    taken.chain(removed.map(|removal| removal.version)).chain(existing.idle),
+                    server,
+                    name,
+                )
             }
         };
-        if let Some(other) = of_name().find(|copy| copy.version == number && copy.manifest != hash) {
+        if let Some(other) = kept().find(|copy| copy.version == number && copy.manifest != hash) {
             return Err(refused(format!(
                 "{name} version {number} is another file already ({}): push it without --version, and it gets the next number, \
                  or remove the other one with `lineside models rm {name} --version {number}`",
                 other.manifest.short()
             )));
         }
+        let serving =
+            existing.listed.iter().filter(|model| model.state == ModelState::Ready && model.version < number);
+        let before =
+            serving.max_by_key(|model| model.version).map(|model| (model.version, Capabilities::of(model)));
         let offered = match offered {
             Some(offered) => offered,
             None => self.begin(name, number, manifest, server)?,
         };
         let missing = offered.missing();
         if missing.is_empty() {
+            // The first version of a model has nothing to inherit or lose, and its load says what is wrong with it.
+            if params.validate && newest.is_some_and(|_| !existing.there.is_empty() || before.is_some()) {
+                return Ok(Offered::Unvalidated(offered, before));
+            }
             server.offered().remove(&hash);
             let stored = offered.partial.finish().map_err(|error| no_room(&StoreError::Disk(error)))?;
             self.stored.push(stored);
-            self.restore(name, number, hash);
         }
         Ok(result(number, missing))
     }
@@ -194,60 +268,24 @@ impl Catalog {
         server.offered().insert(copy.manifest, Arc::clone(&offered));
         Ok(offered)
     }
-
-    /// Takes back that a content was removed.
-    fn restore(&mut self, name: &ModelName, version: ModelVersion, manifest: ContentHash) {
-        if let Some(removal) = self.known.removal(name, version, manifest).cloned() {
-            let restored = ModelRemoval { at_ms: later(removal.at_ms), restored: true, ..removal };
-            self.known.merge([&restored].into_iter(), now_ms());
-        }
-    }
-
-    fn remove(&mut self, params: &RemoveParams, everywhere: &[&ModelCopy]) -> Result<RemoveResult, Fault> {
-        let RemoveParams { name, version, restore } = params;
-        let is_meant = |of: &ModelName, number: ModelVersion| {
-            of == name && version.is_none_or(|version| version == number)
-        };
-        let known = self.known.removals.iter().filter(|known| is_meant(&known.name, known.version));
-        let known: Vec<_> = known.cloned().collect();
-        let there = everywhere.iter().filter(|copy| is_meant(&copy.name, copy.version) && !copy.partial);
-        let there: BTreeSet<_> = there.map(|copy| (copy.version, copy.manifest)).collect();
-        let before = |version, manifest| {
-            known.iter().find(|known| known.version == version && known.manifest == manifest)
-        };
-        let removed =
-            known.iter().filter(|known| !known.restored).map(|known| (known.version, known.manifest));
-        let removed: BTreeSet<_> = removed.collect();
-        let meant = if *restore { removed } else { &there - &removed };
-        if meant.is_empty() {
-            let what = version.map_or_else(String::new, |version| format!(" version {version}"));
-            let text = if *restore {
-                format!("{name}{what} was not removed from the cluster")
-            } else {
-                format!("no member that shares its models has {name}{what}")
-            };
-            return Err(Fault::new(FaultCode::ModelNotFound, text));
-        }
-        let removals = meant.into_iter().map(|(version, manifest)| ModelRemoval {
-            name: name.clone(),
-            version,
-            manifest,
-            at_ms: later(before(version, manifest).map_or(0, |known| known.at_ms)),
-            restored: *restore,
-        });
-        let removals: Vec<_> = removals.collect();
-        self.known.merge(removals.iter(), now_ms());
-        if !removals.iter().all(|removal| self.known.removals.contains(removal)) {
-            let text = "this cluster remembers as many removals as it can: not all of it was removed";
-            return Err(Fault::new(FaultCode::LimitExceeded, text));
-        }
-        Ok(RemoveResult { removals })
-    }
 }
 
-/// Now, and later than what was said before: by a clock that was ahead, perhaps.
-fn later(than: u64) -> u64 {
-    now_ms().max(than.saturating_add(1))
+/// The versions of a model that cannot serve on some node and serve on none. With `skips_unproven`, also those that lie
+/// between a version and the one that its rollout compared it with: they never took over.
+fn broken_versions(roster: &Roster, name: &ModelName, skips_unproven: bool) -> BTreeSet<ModelVersion> {
+    let models = || roster.models().iter().filter(|model| model.name == *name);
+    let rollout = |model: &ModelInfo| model.engine.as_ref()?.rollout.clone();
+    let is_broken = |model: &&ModelInfo| {
+        let is_on_demand = model.engine.as_ref().is_some_and(|engine| engine.on_demand);
+        let has_failed = model.state == ModelState::Unavailable
+            && !is_on_demand
+            && !model.reason.as_deref().is_some_and(is_by_order);
+        has_failed || rollout(model).is_some_and(|info| info.state == RolloutState::Back)
+    };
+    let passed = models().filter(|model| skips_unproven && model.state == ModelState::Ready);
+    let passed =
+        passed.filter_map(|model| Some((rollout(model)?.from.0..model.version.0).skip(1).take(SKIPPED_MAX)));
+    models().filter(is_broken).map(|model| model.version).chain(passed.flatten().map(ModelVersion)).collect()
 }
 
 /// The number above all that are taken.

@@ -9,15 +9,16 @@ use std::{
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
-use futures_util::{FutureExt as _, future::BoxFuture};
-use lineside_copies::{Manifest, Pace, PartialCopy, StoreError, read_piece};
+use lineside_copies::{DesiredState, Manifest, Pace, PartialCopy, StoreError, is_inheritable, read_piece};
 use lineside_disk::FileWorker;
 use lineside_mesh::{Incoming, NotSent, Responder, Served};
-use lineside_node::{Node, yield_to_the_network};
+use lineside_node::{Capabilities, Node, yield_to_the_network};
 use lineside_wire::{
-    ContentHash, Empty, Fault, FaultCode, HeldPieces, ManifestParams, ModelManifest, ModelName, OfferParams,
-    OfferResult, PayloadBuilder, PieceParams, RemoveParams, RemoveResult, decode_part, method,
+    ContentHash, Empty, Fault, FaultCode, HeldPieces, ManifestParams, ModelManifest, ModelName, ModelVersion,
+    OfferParams, OfferResult, PayloadBuilder, PieceParams, RemoveParams, RemoveResult, Role, RollbackParams,
+    RollbackResult, decode_part, method,
 };
+use serde::Serialize;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, sleep_until},
@@ -101,8 +102,17 @@ impl Fetching {
 
 /// Something that a person wants of the cluster's models. The catalog decides.
 pub(crate) enum Request {
-    Offer { params: OfferParams, manifest: ModelManifest, by: String, answer: Answer<OfferResult> },
+    Offer { params: OfferParams, manifest: ModelManifest, by: String, answer: Answer<Offered> },
     Remove { params: RemoveParams, by: String, answer: Answer<RemoveResult> },
+    Rollback { params: RollbackParams, by: String, answer: Answer<RollbackResult> },
+}
+
+/// The catalog's response to an offer.
+pub(crate) enum Offered {
+    /// Pieces are missing, or the version is in the cluster.
+    Result(OfferResult),
+    /// All pieces are here. Before the version enters the cluster it must load, and have these capabilities of an earlier one.
+    Unvalidated(Arc<Fetching>, Option<(ModelVersion, Capabilities)>),
 }
 
 impl Request {
@@ -111,6 +121,7 @@ impl Request {
         match self {
             Self::Offer { params, .. } => &params.name,
             Self::Remove { params, .. } => &params.name,
+            Self::Rollback { params, .. } => &params.name,
         }
     }
 }
@@ -124,6 +135,7 @@ pub(crate) struct PieceServer {
     /// Versions that are being brought in.
     offered: Mutex<BTreeMap<ContentHash, Arc<Fetching>>>,
     sources: ArcSwap<BTreeMap<ContentHash, VersionSource>>,
+    desired: ArcSwap<DesiredState>,
     fetching: ArcSwapOption<Fetching>,
     uploads: Mutex<Pace>,
     downloads: Mutex<Pace>,
@@ -140,6 +152,7 @@ impl PieceServer {
             requests,
             offered: Mutex::default(),
             sources: ArcSwap::default(),
+            desired: ArcSwap::default(),
             fetching: ArcSwapOption::default(),
             uploads: pace(),
             downloads: pace(),
@@ -148,8 +161,16 @@ impl PieceServer {
         (Arc::new(server), to_do)
     }
 
-    pub(crate) fn set_sources(&self, sources: BTreeMap<ContentHash, VersionSource>) {
+    /// Sets what the other members can fetch: the versions here, and the desired state where it has changed.
+    pub(crate) fn publish(
+        &self,
+        sources: BTreeMap<ContentHash, VersionSource>,
+        desired: Option<Arc<DesiredState>>,
+    ) {
         self.sources.store(Arc::new(sources));
+        if let Some(desired) = desired {
+            self.desired.store(desired);
+        }
     }
 
     pub(crate) fn set_fetching(&self, fetching: Option<Arc<Fetching>>) {
@@ -178,88 +199,115 @@ impl PieceServer {
     }
 
     pub(crate) fn serve(self: &Arc<Self>, call: Incoming) -> Served {
-        let refused = match call.method.as_str() {
-            method::MODELS_MANIFEST => match self.manifest(&call) {
-                Ok(manifest) => {
-                    call.reply.answer(manifest.document(), None, PayloadBuilder::new());
-                    return Served::Done;
-                }
-                Err(fault) => fault,
-            },
-            method::MODELS_PIECES => match self.held(&call) {
-                Ok(held) => {
-                    call.reply.answer(&held, None, PayloadBuilder::new());
-                    return Served::Done;
-                }
-                Err(fault) => fault,
-            },
-            method::MODELS_OFFER | method::MODELS_REMOVE => match self.request(&call) {
-                Ok(answered) => {
-                    return Served::Later(Box::pin(async move {
-                        match answered.await {
-                            Ok(Answered::Offer(result)) => {
-                                call.reply.answer(&result, None, PayloadBuilder::new());
-                            }
-                            Ok(Answered::Remove(result)) => {
-                                call.reply.answer(&result, None, PayloadBuilder::new());
-                            }
-                            Err(fault) => call.reply.fail(&fault, None),
-                        }
-                    }));
-                }
-                Err(fault) => fault,
-            },
-            method::MODELS_PUT => match decode_part(&call.params) {
-                Ok(params) => {
-                    let server = Arc::clone(self);
-                    return Served::Later(Box::pin(async move {
-                        match server.put(params, call.payload).await {
-                            Ok(()) => call.reply.answer(&Empty {}, None, PayloadBuilder::new()),
-                            Err(fault) => call.reply.fail(&fault, None),
-                        }
-                    }));
-                }
-                Err(fault) => fault,
-            },
-            _ => match decode_part(&call.params) {
-                Ok(params) => {
-                    let server = Arc::clone(self);
-                    return Served::Later(Box::pin(async move {
-                        match server.piece(params).await {
-                            Ok((bytes, lasts)) => send_slowly(bytes, lasts, call.reply).await,
-                            Err(fault) => call.reply.fail(&fault, None),
-                        }
-                    }));
-                }
-                Err(fault) => fault,
-            },
-        };
-        call.reply.fail(&refused, None);
+        match call.method.as_str() {
+            method::MODELS_MANIFEST => {
+                let manifest = self.manifest(&call);
+                respond(
+                    call.reply,
+                    manifest.as_ref().map(|manifest| manifest.document()).map_err(Fault::clone),
+                );
+            }
+            method::MODELS_PIECES => {
+                let held = self.held(&call);
+                respond(call.reply, held);
+            }
+            method::MODELS_DESIRED => {
+                respond(
+                    call.reply,
+                    decode_part(&call.params).map(|params| self.desired.load().page(&params)),
+                );
+            }
+            _ => return Served::Later(Box::pin(Arc::clone(self).serve_later(call))),
+        }
         Served::Done
     }
 
-    /// Hands what a person wants to the catalog; gives what waits for its answer.
-    fn request(&self, call: &Incoming) -> Result<BoxFuture<'static, Result<Answered, Fault>>, Fault> {
-        let by = format!("{} {} ({})", call.peer.role, call.peer.name, call.peer.node);
-        let (request, answered): (_, BoxFuture<'static, _>) = if call.method == method::MODELS_REMOVE {
-            let params = decode_part(&call.params)?;
-            let (answer, answered) = oneshot::channel();
-            let answered =
-                async move { answered.await.unwrap_or_else(|_| Err(leaving())).map(Answered::Remove) };
-            (Request::Remove { params, by, answer }, answered.boxed())
-        } else {
-            let params = decode_part(&call.params)?;
-            let manifest = ModelManifest::from_payload(&call.payload)?;
-            let (answer, answered) = oneshot::channel::<Result<OfferResult, Fault>>();
-            let answered =
-                async move { answered.await.unwrap_or_else(|_| Err(leaving())).map(Answered::Offer) };
-            (Request::Offer { params, manifest, by, answer }, answered.boxed())
-        };
-        self.requests.try_send(request).map_err(|_| {
+    async fn serve_later(self: Arc<Self>, call: Incoming) {
+        let Incoming { method, params, payload, peer, reply, .. } = call;
+        let by = format!("{} {} ({})", peer.role, peer.name, peer.node);
+        match method.as_str() {
+            method::MODELS_OFFER => {
+                let offer = async { self.offer(decode_part(&params)?, &payload, by).await };
+                respond(reply, offer.await);
+            }
+            method::MODELS_REMOVE => {
+                let remove = async {
+                    let params = decode_part(&params)?;
+                    self.ask(|answer| Request::Remove { params, by, answer }).await
+                };
+                respond(reply, remove.await);
+            }
+            method::MODELS_ROLLBACK => {
+                let rollback = async {
+                    let params = decode_part(&params)?;
+                    self.ask(|answer| Request::Rollback { params, by, answer }).await
+                };
+                respond(reply, rollback.await);
+            }
+            method::MODELS_PUT => {
+                let put = async { self.put(decode_part(&params)?, payload).await };
+                respond(reply, put.await.map(|()| Empty {}));
+            }
+            _ => match async { self.piece(decode_part(&params)?, peer.role).await }.await {
+                Ok((bytes, lasts)) => send_slowly(bytes, lasts, reply).await,
+                Err(fault) => reply.fail(&fault, None),
+            },
+        }
+    }
+
+    /// Hands a command to the catalog, and waits for its response.
+    async fn ask<T>(&self, request: impl FnOnce(Answer<T>) -> Request) -> Result<T, Fault> {
+        let (answer, answered) = oneshot::channel();
+        self.requests.try_send(request(answer)).map_err(|_| {
             let text = "this member has as many requests about models as it takes";
             Fault::new(FaultCode::Busy, text).retry_after_ms(1_000)
         })?;
-        Ok(answered)
+        answered.await.unwrap_or_else(|_| Err(leaving()))
+    }
+
+    /// Validates outside the catalog, which must go on meanwhile: a large model takes minutes to load.
+    async fn offer(&self, mut params: OfferParams, payload: &[u8], by: String) -> Result<OfferResult, Fault> {
+        let manifest = ModelManifest::from_payload(payload)?;
+        loop {
+            let request = |answer| Request::Offer {
+                params: params.clone(),
+                manifest: manifest.clone(),
+                by: by.clone(),
+                answer,
+            };
+            match self.ask(request).await? {
+                Offered::Result(result) => return Ok(result),
+                Offered::Unvalidated(offered, before) => self.validate(&offered.partial, before).await?,
+            }
+            params.validate = false;
+        }
+    }
+
+    async fn validate(
+        &self,
+        partial: &PartialCopy,
+        before: Option<(ModelVersion, Capabilities)>,
+    ) -> Result<(), Fault> {
+        let name = &partial.copy.name;
+        let loaded =
+            self.node.validate(partial.repository().to_owned(), name.clone(), partial.copy.version).await?;
+        let why = match (loaded, before) {
+            (Err(reason), _) => format!("it does not load: {reason}"),
+            (Ok(new), Some((version, old))) if !old.0.is_subset(&new.0) => {
+                let lost: Vec<_> = old.0.difference(&new.0).copied().collect();
+                format!("it would lose the task {}, which version {version} has", lost.join(" and "))
+            }
+            (Ok(_), _) => return Ok(()),
+        };
+        // Its number is free for the next push.
+        self.offered().remove(&partial.copy.manifest);
+        let partial = partial.clone();
+        drop(super::on_thread(move || partial.abandon()).await);
+        let text = format!(
+            "{why}. Push a directory with a model.toml that fits it, or push it all the same with --force (by HTTP: \
+             ?force=true)"
+        );
+        Err(Fault::new(FaultCode::InvalidRequest, text))
     }
 
     /// Writes a piece of what is being brought in.
@@ -311,7 +359,11 @@ impl PieceServer {
     }
 
     /// A piece, and how long it is to take on its way.
-    async fn piece(&self, PieceParams { manifest, piece }: PieceParams) -> Result<(Bytes, Duration), Fault> {
+    async fn piece(
+        &self,
+        PieceParams { manifest, piece }: PieceParams,
+        role: Role,
+    ) -> Result<(Bytes, Duration), Fault> {
         let source = self.sources.load().get(&manifest).cloned();
         let partial = self.fetching(manifest).filter(|fetching| source.is_none() && fetching.has(piece));
         let known = match (&source, &partial) {
@@ -319,7 +371,14 @@ impl PieceServer {
             (None, Some(fetching)) => Arc::clone(&fetching.partial.manifest),
             (None, None) => return Err(not_here()),
         };
-        let bytes = known.piece(piece).map(|piece| piece.bytes).ok_or_else(not_here)?;
+        let (bytes, path) = known.piece(piece).map(|piece| (piece.bytes, piece.path)).ok_or_else(not_here)?;
+        // A gateway needs what a push by HTTP inherits. Weights are for those that run them.
+        if role == Role::Gateway && !is_inheritable(path) {
+            return Err(Fault::new(
+                FaultCode::PermissionDenied,
+                "a gateway gets settings, labels and tokenizers only",
+            ));
+        }
         let turn = self.turn(&self.uploads, bytes, WAIT_MAX).map_err(|wait| {
             let text = "this member gives away as many models as it may; ask another one";
             let ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
@@ -371,10 +430,11 @@ async fn send_slowly(piece: Bytes, lasts: Duration, mut reply: Responder) {
     reply.answer(&Empty {}, None, PayloadBuilder::new());
 }
 
-/// What the catalog said.
-enum Answered {
-    Offer(OfferResult),
-    Remove(RemoveResult),
+fn respond<T: Serialize>(reply: Responder, outcome: Result<T, Fault>) {
+    match outcome {
+        Ok(result) => reply.answer(&result, None, PayloadBuilder::new()),
+        Err(fault) => reply.fail(&fault, None),
+    }
 }
 
 fn leaving() -> Fault {

@@ -27,6 +27,12 @@ pub fn signature_path(model: &Path) -> PathBuf {
     model.with_extension(&ENDING[1..])
 }
 
+/// The file for the signature of a model's file together with the files that it inherits when it is pushed.
+#[must_use]
+pub fn inherited_signature_path(model: &Path) -> PathBuf {
+    model.with_extension(format!("inherited{ENDING}"))
+}
+
 /// What a signature is of: the hash of all files of a version but signatures. Blocks, as it reads them.
 ///
 /// # Errors

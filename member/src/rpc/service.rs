@@ -93,6 +93,8 @@ impl Service for MemberService {
             | method::MODELS_PIECE
             | method::MODELS_OFFER
             | method::MODELS_PUT
+            | method::MODELS_ROLLBACK
+            | method::MODELS_DESIRED
             | method::MODELS_REMOVE => match &self.pieces {
                 Some(pieces) => pieces.serve(call),
                 None => {

@@ -93,6 +93,7 @@ impl Loader {
         let chosen = situation.chosen();
         let to_load = situation.to_load();
         let loaded_models = Arc::clone(&self.parts.loaded_models);
+        let serving = chosen.first().copied();
         let mut unlisted = Vec::new();
         for (version, stamps) in &there {
             let id = VersionId { name: name.clone(), version: *version };
@@ -107,8 +108,11 @@ impl Loader {
                 }
                 KnownVersion { failed: Some(then), .. } | KnownVersion { unloaded: Some(then), .. }
                     if then == *stamps => {}
+                // Once a newer version has taken over, a failed rollout is history and no longer a problem.
                 KnownVersion { went_back: Some(then), .. }
-                    if then == *stamps && !chosen.contains(version) =>
+                    if then == *stamps
+                        && !chosen.contains(version)
+                        && serving.is_none_or(|serving| serving < *version) =>
                 {
                     let reason = self.parts.rollouts.reason(&id);
                     loaded_models.set_aside(&id, ModelState::Unavailable, reason.as_deref());

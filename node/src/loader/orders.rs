@@ -26,7 +26,9 @@ const UNLOADED: &str = "unloaded on request; load it again to serve it";
 /// What another release tells in other words counts as a failure.
 #[must_use]
 pub fn is_by_order(reason: &str) -> bool {
-    [NOT_ASKED, UNLOADED, ABORTED].contains(&reason)
+    // Several reasons are joined by semicolons, and another one may be a failure.
+    let is_removed = reason.contains(crate::REMOVED) && !reason.contains("; ");
+    is_removed || [NOT_ASKED, UNLOADED, ABORTED, crate::rollout::SUPERSEDED].contains(&reason)
 }
 
 impl Loader {
@@ -35,6 +37,9 @@ impl Loader {
             Order::Load(params, reply) => (reply, self.load_again(&params)),
             Order::Unload(params, reply) => (reply, self.unload(&params)),
             Order::Demand(id) => return self.load_for_calls(&id),
+            Order::Validate(repository, id, reply) => {
+                return drop(reply.send(self.validate(&repository, &id)));
+            }
         };
         match outcome {
             Ok(mut models) => {

@@ -65,6 +65,12 @@ impl Loader {
         match from.filter(|_| is_wanted && !rollouts.has_proved(id, &files, &content)) {
             Some(from) => {
                 self.known_of(&id.name, from).kept = true;
+                if let Some(superseded) =
+                    rollouts.running(&id.name).filter(|running| running.id.version < id.version)
+                {
+                    let known = self.known_of(&id.name, superseded.id.version);
+                    known.went_back.clone_from(&known.loaded);
+                }
                 loaded_models.prefer(&id.name, Some(from));
                 rollouts.begin(NewRollout { id, from, steps, files, content });
                 retire.iter().copied().filter(|version| *version != from).collect()

@@ -18,6 +18,9 @@ use super::{
 };
 use crate::{foreign::is_gguf, settings::Source};
 
+/// Part of the reason why a version of the repository does not serve after `lineside models rm`.
+pub const REMOVED: &str = "was removed from the cluster, and this file was put here by a person";
+
 /// What the cluster adds to a node's repository, and what it keeps from serving.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterModels {
@@ -28,7 +31,7 @@ pub struct ClusterModels {
 }
 
 /// A version that was copied here.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CopiedVersion {
     /// The model's name.
     pub name: ModelName,
@@ -39,31 +42,26 @@ pub struct CopiedVersion {
 }
 
 /// A version of the repository that does not serve.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WithheldVersion {
     /// The model's name.
     pub name: ModelName,
     /// Its version.
     pub version: ModelVersion,
-    /// Why, and what to do, for a person.
-    pub reason: String,
+    /// Why, and what to do, for a person. `None` leaves it out of the list of models, like any version that is not chosen.
+    pub reason: Option<String>,
 }
 
 impl ClusterModels {
     /// The models of which this says something else than `before`.
     pub(crate) fn differing(&self, before: &Self) -> BTreeSet<ModelName> {
-        let copies = |of: &Self, other: &Self| {
-            let differs = of.copies.iter().filter(|copy| !other.copies.contains(copy));
-            differs.map(|copy| copy.name.clone()).collect::<Vec<_>>()
-        };
-        let withheld = |of: &Self, other: &Self| {
-            let differs = of.withheld.iter().filter(|one| !other.withheld.contains(one));
-            differs.map(|one| one.name.clone()).collect::<Vec<_>>()
-        };
-        [copies(self, before), copies(before, self), withheld(self, before), withheld(before, self)]
-            .concat()
-            .into_iter()
-            .collect()
+        fn changed<'a, T: Ord>(now: &'a [T], before: &'a [T]) -> Vec<&'a T> {
+            let [now, before] = [now, before].map(BTreeSet::from_iter);
+            now.symmetric_difference(&before).copied().collect()
+        }
+        let copies = changed(&self.copies, &before.copies).into_iter().map(|copy| &copy.name);
+        let withheld = changed(&self.withheld, &before.withheld).into_iter().map(|version| &version.name);
+        copies.chain(withheld).cloned().collect()
     }
 }
 
@@ -115,7 +113,7 @@ impl Scan {
             let Some(found) = self.models.get_mut(name) else { continue };
             let Some(place) = found.versions.remove(version) else { continue };
             let path = place.unwrap_or_else(|_| Path::new(name.as_str()).join(version.to_string()));
-            self.refused.push(RefusedEntry { path, reason: reason.clone() });
+            self.refused.extend(reason.clone().map(|reason| RefusedEntry { path, reason }));
             if found.versions.is_empty() {
                 self.models.remove(name);
             }
@@ -333,7 +331,7 @@ mod tests {
         let withheld = WithheldVersion {
             name: "weld".parse().unwrap(),
             version: ModelVersion(2),
-            reason: "removed".to_owned(),
+            reason: Some("removed".to_owned()),
         };
         let scan = scan(home.path(), &ClusterModels { copies: Vec::new(), withheld: vec![withheld] });
         assert_eq!(scan.of(&id("weld", 1).name).into_keys().collect::<Vec<_>>(), [ModelVersion(1)]);

@@ -63,9 +63,11 @@ impl LocalVersion {
             .unwrap_or_default();
         files.insert(model_file, path.to_owned());
         // Of a file that has another name than its model.
-        let signature = path.with_extension("onnx.signature");
-        if signature.is_file() && !files.values().any(|file| *file == signature) {
-            files.insert("version/model.onnx.signature".to_owned(), signature);
+        for extension in ["onnx.signature", "inherited.onnx.signature"] {
+            let signature = path.with_extension(extension);
+            if signature.is_file() && !files.values().any(|file| *file == signature) {
+                files.insert(format!("version/model.{extension}"), signature);
+            }
         }
         for weights in &scanned.external {
             let place = directory.join(weights);

@@ -1,6 +1,6 @@
 //! Whether the files of a version are still the ones they were.
 //!
-//! By time, length and inode of each, which costs a system call a file where a hash would read gigabytes. A file that is
+//! By times, length and inode of each, which costs a system call a file where a hash would read gigabytes. A file that is
 //! written anew with the same length and within the clock's step is the one change that goes unseen.
 
 use std::{
@@ -28,6 +28,8 @@ struct Stamp {
     modified_ns: u128,
     bytes: u64,
     inode: u64,
+    /// The time of the last change, which no program sets: `cp -p` and `rsync --inplace` keep all the others.
+    changed: (i64, i64),
 }
 
 impl Stamps {
@@ -53,6 +55,13 @@ impl Stamps {
     pub(super) fn with_directory(&self, root: &Path, place: &Path) -> Self {
         let mut stamps = BTreeMap::clone(&self.0);
         add_directory(&mut stamps, root, &root.join(place), DEPTH_MAX);
+        Self(Arc::new(stamps))
+    }
+
+    /// These without one file.
+    pub(super) fn without(&self, file: &Path) -> Self {
+        let mut stamps = BTreeMap::clone(&self.0);
+        stamps.remove(file);
         Self(Arc::new(stamps))
     }
 
@@ -121,6 +130,7 @@ impl Stamp {
             modified_ns: modified.unwrap_or_default().as_nanos(),
             bytes: metadata.len(),
             inode: inode(metadata),
+            changed: changed(metadata),
         }
     }
 }
@@ -128,6 +138,17 @@ impl Stamp {
 #[cfg(unix)]
 fn inode(metadata: &Metadata) -> u64 {
     std::os::unix::fs::MetadataExt::ino(metadata)
+}
+
+#[cfg(unix)]
+fn changed(metadata: &Metadata) -> (i64, i64) {
+    use std::os::unix::fs::MetadataExt as _;
+    (metadata.ctime(), metadata.ctime_nsec())
+}
+
+#[cfg(not(unix))]
+fn changed(_metadata: &Metadata) -> (i64, i64) {
+    (0, 0)
 }
 
 #[cfg(not(unix))]

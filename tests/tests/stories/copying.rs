@@ -9,14 +9,14 @@ use serde_json::Value;
 const COPIED_WITHIN: Duration = Duration::from_secs(120);
 
 /// A node that shares its models, with a repository of its own in which there is nothing yet.
-fn empty(floor: &Floor, name: &str) -> Plan {
+pub(crate) fn empty(floor: &Floor, name: &str) -> Plan {
     let models = floor.path(&format!("{name}-own"));
     fs::create_dir_all(&models).unwrap();
     Plan::up(name).set("node.share", true).set("node.models", models.display())
 }
 
 /// Waits until a machine serves exactly these versions of a model by itself.
-async fn serves(floor: &Floor, name: &str, model: &str, versions: &[u64]) {
+pub(crate) async fn serves(floor: &Floor, name: &str, model: &str, versions: &[u64]) {
     let node = floor.member(name).node();
     eventually(&format!("{name} serves {model} {versions:?}"), COPIED_WITHIN, async || {
         let rows = floor.seen_by(name).await?.members;

@@ -37,4 +37,5 @@ mod strangers;
 mod text_memory;
 mod texts;
 mod trust;
+mod updates;
 mod upgrading;

@@ -1,17 +1,24 @@
 //! `lineside models sign`: the authority's word that a model may run on nodes that serve only signed ones.
 
-use std::path::PathBuf;
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
-use lineside_member::{signature_path, signed_contents};
+use lineside_member::{Inheritance, inherited_signature_path, signature_path, signed_contents};
 use lineside_node::LocalVersion;
 use lineside_wire::ModelName;
 use serde::Serialize;
 
+use super::push::{inherit, temporary_directory};
 use crate::{
-    commands::certs::local_authority::{AuthorityArgs, unusable_authority},
+    commands::{
+        certs::local_authority::{AuthorityArgs, unusable_authority},
+        connect::ConnectArgs,
+    },
     exit::{Exit, Failure, Outcome},
-    output::FormatArgs,
+    output::{self, FormatArgs},
 };
 
 /// What is signed.
@@ -22,6 +29,9 @@ pub(super) struct SignArgs {
     /// The name that it will have in the cluster [default: that of the file or directory]
     #[arg(long)]
     name: Option<ModelName>,
+    /// Sign only these files, for a push with --no-inherit or a copy into a repository
+    #[arg(long)]
+    no_inherit: bool,
     #[command(flatten)]
     authority: AuthorityArgs,
     #[command(flatten)]
@@ -33,24 +43,33 @@ struct Signed {
     name: ModelName,
     contents: String,
     signature: PathBuf,
+    /// The files that a push inherits, which a second signature covers.
+    inherited: Vec<String>,
 }
 
 impl SignArgs {
     /// Signs a version, and writes the signature beside it.
     pub(super) fn run(self) -> Outcome {
         let format = self.format.output;
-        let Signed { name, contents, signature } = self.sign()?;
-        let text = format!("{name} is signed by {}: push or copy them together\n", signature.display());
-        format.write(text, &Signed { name, contents, signature })?;
+        let signed = self.sign()?;
+        let Signed { name, signature, inherited, .. } = &signed;
+        let mut text = format!("{name} is signed by {}: push or copy them together\n", signature.display());
+        if !inherited.is_empty() {
+            text += &format!(
+                "a second signature beside it covers {}, which a push inherits\n",
+                inherited.join(", ")
+            );
+        }
+        format.write(text, &signed)?;
         Ok(Exit::Ok)
     }
 
     fn sign(self) -> Result<Signed, Failure> {
-        let Self { path, name, authority, .. } = self;
+        let Self { path, name, no_inherit, authority, .. } = self;
         let what = format!("{} cannot be signed", path.display());
         let fail = |why: String, remedy: &str| Failure::new(Exit::Failure, what.clone(), why, remedy);
         let local = LocalVersion::find(&path).map_err(|why| fail(why, ""))?;
-        let name = name.or(local.name).ok_or_else(|| {
+        let name = name.or_else(|| local.name.clone()).ok_or_else(|| {
             fail("a model cannot have the name of this file".to_owned(), "name it with --name NAME")
         })?;
         let mut models = local.files.iter().filter(|(path, _)| {
@@ -58,13 +77,49 @@ impl SignArgs {
         });
         let model = local.files.get("version/model.onnx").or_else(|| models.next().map(|(_, file)| file));
         let model = model.ok_or_else(|| fail("there is no ONNX or GGUF file".to_owned(), ""))?;
-        let contents = signed_contents(&local.files).map_err(|error| fail(error.to_string(), ""))?;
+        let directory = temporary_directory()?;
+        let connect = ConnectArgs::local(authority.settings.clone());
         let opened = authority.open(&what)?;
-        let signed = opened.authority.sign_model(&name, contents, opened.now);
-        let text = signed.map_err(|error| unusable_authority(&what, &error))?;
+        let sign = |files: &BTreeMap<String, PathBuf>, signature: &Path| {
+            let contents = signed_contents(files).map_err(|error| fail(error.to_string(), ""))?;
+            let signed = opened.authority.sign_model(&name, contents, opened.now);
+            let text = signed.map_err(|error| unusable_authority(&what, &error))?;
+            lineside_certs::disk::write_whole(signature, text.as_bytes(), 0o644)
+                .map_err(|error| fail(format!("{}: {error}", signature.display()), ""))?;
+            Ok::<_, Failure>(contents)
+        };
         let signature = signature_path(model);
-        lineside_certs::disk::write_whole(&signature, text.as_bytes(), 0o644)
-            .map_err(|error| fail(format!("{}: {error}", signature.display()), ""))?;
-        Ok(Signed { name, contents: contents.to_string(), signature })
+        let contents = sign(&local.files, &signature)?.to_string();
+        // The same file may be copied into a repository, where it inherits nothing: each way has its signature.
+        let inheritance =
+            if no_inherit { None } else { inheritance(connect, &name, &local, directory.path()) };
+        let inherited = inheritance.as_ref().map(Inheritance::names).unwrap_or_default();
+        match inheritance {
+            Some(Inheritance { mut files, .. }) => {
+                files.extend(local.files.clone());
+                sign(&files, &inherited_signature_path(model))?;
+            }
+            // One from an earlier run is for other files.
+            None => drop(std::fs::remove_file(inherited_signature_path(model))),
+        }
+        Ok(Signed { name, contents, signature, inherited })
     }
+}
+
+/// What a push would inherit. Signing works without a cluster, so a failure is only noted.
+fn inheritance(
+    connect: ConnectArgs,
+    name: &ModelName,
+    local: &LocalVersion,
+    directory: &Path,
+) -> Option<Inheritance> {
+    let mut inheritance = None;
+    let asked = connect.run(async |client| {
+        inheritance = inherit(client, (name, None), &local.files, directory).await?;
+        Ok(Exit::Ok)
+    });
+    if asked.is_err() {
+        output::note("no member says what a push would inherit, so only these files are signed");
+    }
+    inheritance
 }

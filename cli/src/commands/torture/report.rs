@@ -130,7 +130,7 @@ impl fmt::Display for Text<'_> {
             texts.whole, texts.continued, texts.broken
         )?;
         writeln!(f, "jobs with a receipt: {jobs}, {jobs_copied} of them with copies on other machines")?;
-        writeln!(f, "versions of a model: {pushed} pushed, {removed} removed")?;
+        writeln!(f, "versions of a model: {pushed} pushed, {removed} removed or rolled back")?;
         writeln!(
             f,
             "sent again by their caller: {repeated}; sequences in doubt that were looked up: {looked_up}; callers that \

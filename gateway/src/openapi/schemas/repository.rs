@@ -25,6 +25,11 @@ pub(super) fn schemas() -> Value {
                 "name": text("The model's name."),
                 "version": text("The version that it has become, or was already."),
                 "manifest": text("SHA-256 of the list of its files: members with the same have the same files."),
+                "inherited": {
+                    "type": "array",
+                    "items": { "type": "string" },
+                    "description": "The files that it has from the version before: settings, labels, tokenizer.",
+                },
             },
         },
         "NodeChange": {

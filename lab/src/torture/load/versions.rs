@@ -1,5 +1,5 @@
-//! Versions of a model that are pushed and removed under load, by way of any member. At the end every node must serve the
-//! newest one that is there, and no other.
+//! Versions of a model that are pushed, removed and rolled back under load, by way of any member. At the end every node must
+//! serve the newest one that is there and no other, and that one must answer by every protocol and gateway.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,14 +14,19 @@ use lineside_copies::Manifest;
 use lineside_member::{Push, PushError};
 use lineside_mesh::Destination;
 use lineside_wire::{
-    FaultCode, MemberRow, MembersResult, ModelState, ModelVersion, RemoveParams, RemoveResult, method,
+    FaultCode, MemberRow, MembersResult, ModelState, ModelVersion, RemoveParams, RemoveResult,
+    RollbackParams, RollbackResult, method,
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::Shared;
+use super::{DEADLINE, Shared, Way};
 use crate::{
     cluster::members_at,
-    torture::{changes::Change, schedule::NODES},
+    question::{ModelReply, Question},
+    torture::{
+        changes::{Action, Change},
+        schedule::NODES,
+    },
 };
 
 /// The model whose versions come and go.
@@ -71,13 +76,13 @@ pub(super) async fn change(shared: Arc<Shared>, admin: Client, changes: Vec<Chan
             () = sleep_until(begun + change.at) => {}
             () = shared.enough.cancelled() => break,
         }
-        let Change { version, is_push, .. } = change;
+        let Change { version, action, .. } = change;
+        let is_push = action == Action::Push;
         match make(&admin, change).await {
             Ok(()) if is_push => _ = there.insert(version),
             Ok(()) => _ = there.remove(&version),
             Err(why) => {
-                let what = if is_push { "pushed" } else { "removed" };
-                let what = format!("{PUSHED_MODEL} version {version} could not be {what}: {why}");
+                let what = format!("{action:?} of {PUSHED_MODEL} version {version} failed: {why}");
                 return shared.tally().forbid("MODEL_NOT_CHANGED", what);
             }
         }
@@ -89,13 +94,37 @@ pub(super) async fn change(shared: Arc<Shared>, admin: Client, changes: Vec<Chan
     let newest = there.last().copied().unwrap_or_default();
     if let Err(others) = served(&shared, newest).await {
         let what = format!("{PUSHED_MODEL} version {newest} is what all shall serve, and {others}");
-        shared.tally().forbid("MODEL_NOT_SERVED", what);
+        return shared.tally().forbid("MODEL_NOT_SERVED", what);
     }
+    if let Err(what) = answered(&shared, newest).await {
+        shared.tally().forbid("WRONG_VERSION", what);
+    }
+}
+
+/// Checks by real requests which version answers: what members list is only what they say.
+async fn answered(shared: &Shared, newest: u64) -> Result<(), String> {
+    let question = Question { model: PUSHED_MODEL, ..Question::sum([0.0; 2], [0.0; 2]) };
+    let routes =
+        Way::ALL.into_iter().flat_map(|way| (0..shared.gateways.len()).map(move |gateway| (way, gateway)));
+    // As many rounds as there are nodes, which take turns while they are idle.
+    for (way, gateway) in routes.flat_map(|route| [route; NODES.len()]) {
+        // A request that fails is the business of the other callers, who count them.
+        if let Ok(ModelReply::Answer { values, node, version }) =
+            shared.ask(way, gateway, &question, DEADLINE, DEADLINE).await
+            && (version != Some(newest) || values != [newest as f32; 2])
+        {
+            let node = shared.name(&node);
+            return Err(format!(
+                "{PUSHED_MODEL} version {newest} shall answer, and {node} gave {values:?} as version {version:?}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Asks one member after another until one has made the change.
 async fn make(admin: &Client, change: Change) -> Result<(), String> {
-    let push = if change.is_push {
+    let push = if change.action == Action::Push {
         Some(version_to_push(change.version).map_err(|error| format!("{error:#}"))?)
     } else {
         None
@@ -111,7 +140,10 @@ async fn make(admin: &Client, change: Change) -> Result<(), String> {
         let tried = match (row, &push) {
             (None, _) => Tried::Unknown(format!("{name} is not in the member list")),
             (Some(row), Some((push, _))) => bring(admin, push, row).await,
-            (Some(row), None) => remove(admin, change.version, row).await,
+            (Some(row), None) => match change.action {
+                Action::Rollback(to) => roll_back(admin, change.version, to, row).await,
+                Action::Push | Action::Remove => remove(admin, change.version, row).await,
+            },
         };
         let why = match tried {
             Tried::Done => return Ok(()),
@@ -140,6 +172,7 @@ fn version_to_push(version: u64) -> anyhow::Result<(Push, tempfile::TempDir)> {
     let files = BTreeMap::from([("version/model.onnx".to_owned(), file)]);
     let manifest = Manifest::of_files(&files)?;
     let push = Push {
+        validate: false,
         name: PUSHED_MODEL.parse()?,
         version: Some(ModelVersion(version)),
         by: None,
@@ -161,13 +194,25 @@ async fn bring(admin: &Client, push: &Push, row: &MemberRow) -> Tried {
 
 async fn remove(admin: &Client, version: u64, row: &MemberRow) -> Tried {
     let Ok(name) = PUSHED_MODEL.parse() else { return Tried::Refused("it is no name".to_owned()) };
-    let params = RemoveParams { name, version: Some(ModelVersion(version)), restore: false };
+    let params = RemoveParams { name, version: Some(ModelVersion(version)), restore: false, all: false };
     match admin.ask_member::<_, RemoveResult>(row.node, method::MODELS_REMOVE, &params).await {
         Ok(_) => Tried::Done,
         Err(AskError::Refused { fault, .. }) if fault.code == FaultCode::ModelNotFound => {
             Tried::Unknown(fault.message)
         }
         Err(AskError::Refused { fault, .. }) if !fault.retryable => Tried::Refused(fault.message),
+        Err(error) => Tried::Lost(error.to_string()),
+    }
+}
+
+async fn roll_back(admin: &Client, version: u64, to: u64, row: &MemberRow) -> Tried {
+    let Ok(name) = PUSHED_MODEL.parse() else { return Tried::Refused("it is no name".to_owned()) };
+    let params = RollbackParams { name, to: Some(ModelVersion(to)) };
+    match admin.ask_member::<_, RollbackResult>(row.node, method::MODELS_ROLLBACK, &params).await {
+        Ok(result) if result.rolled_back.contains(&ModelVersion(version)) => Tried::Done,
+        // The member is cut off from the one that has the version, or an earlier attempt has done it.
+        Ok(_) => Tried::Unknown(format!("{} does not know version {version}", row.name)),
+        Err(AskError::Refused { fault, .. }) if !fault.retryable => Tried::Unknown(fault.message),
         Err(error) => Tried::Lost(error.to_string()),
     }
 }

@@ -1,0 +1,168 @@
+//! `lineside models pull`: writes a version of the cluster to this machine.
+
+use std::{fs, path::PathBuf};
+
+use bytes::Bytes;
+use clap::Args;
+use lineside_client::{Client, Standing};
+use lineside_copies::{Manifest, Store};
+use lineside_mesh::{Destination, Outbound, joined_payloads};
+use lineside_wire::{
+    ManifestParams, MemberRow, ModelCopy, ModelManifest, PIECE_BYTES, PieceParams, decode_part, method,
+};
+use serde::Serialize;
+use tokio::time::timeout;
+
+use super::{
+    super::connect::members,
+    versions::{RESPONSE_TIMEOUT, VersionArgs},
+};
+use crate::{
+    exit::{Exit, Failure, Outcome},
+    output::{self, Format, Progress},
+};
+
+/// What is written to this machine.
+#[derive(Debug, Args)]
+pub(super) struct PullArgs {
+    /// The directory to write it to, as DIR/NAME/VERSION/model.onnx
+    #[arg(long, value_name = "DIR", default_value = ".")]
+    to: PathBuf,
+    #[command(flatten)]
+    version: VersionArgs,
+}
+
+impl PullArgs {
+    /// Writes a version of the cluster to this machine.
+    pub(super) fn run(self) -> Outcome {
+        let Self { to: directory, version: VersionArgs { model, version, connect, format } } = self;
+        connect.run_for(Some(method::MODELS_PIECE), async move |client| {
+            let list = members(client).await?;
+            let is_wanted = |copy: &&ModelCopy| {
+                copy.name == model && !copy.partial && version.is_none_or(|version| version == copy.version)
+            };
+            let present = list.members.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+            let held = present.filter_map(|row| Some((row, row.member.as_ref()?.shared.as_deref()?)));
+            let copies = held.flat_map(|(row, shared)| {
+                shared.copies.iter().filter(is_wanted).map(move |copy| (row, copy))
+            });
+            let copies: Vec<_> = copies.collect();
+            let Some((_, newest)) = copies.iter().max_by_key(|(_, copy)| (copy.serves, copy.version)) else {
+                let version = version.map(|version| format!(" version {version}")).unwrap_or_default();
+                let what = format!("no member that shares its models has {model}{version}");
+                return Err(Failure::new(
+                    Exit::Failure,
+                    what,
+                    "",
+                    "`lineside models copies` lists what there is",
+                ));
+            };
+            let holders =
+                copies.iter().filter(|(_, copy)| copy.manifest == newest.manifest).map(|(row, _)| *row);
+            let holders: Vec<_> = holders.collect();
+            let target = directory.join(model.as_str()).join(newest.version.to_string());
+            let cannot = |why: String| {
+                Failure::new(
+                    Exit::Failure,
+                    format!("cannot write {}", target.display()),
+                    why,
+                    "name another one with --to",
+                )
+            };
+            if target.exists() {
+                return Err(cannot("it is there already".to_owned()));
+            }
+            let mut progress = Progress::start(format.output == Format::Json);
+            Box::pin(write(client, newest, &holders, &directory, &mut progress)).await.map_err(cannot)?;
+            drop(progress);
+            match format.output {
+                Format::Json => output::json(newest)?,
+                Format::Table => {
+                    output::note(format_args!(
+                        "{model} version {} is in {}",
+                        newest.version,
+                        target.display()
+                    ));
+                }
+            }
+            Ok(Exit::Ok)
+        })
+    }
+}
+
+/// Fetches all pieces, from whoever gives them, and puts the version in its place when it is whole.
+async fn write(
+    client: &Client,
+    copy: &ModelCopy,
+    holders: &[&MemberRow],
+    directory: &std::path::Path,
+    progress: &mut Progress,
+) -> Result<(), String> {
+    let params = ManifestParams { manifest: copy.manifest };
+    let (document, _) = ask::<_, ModelManifest>(client, holders, method::MODELS_MANIFEST, params).await?;
+    let manifest = Manifest::received(document, copy.manifest).map_err(|error| error.to_string())?;
+    let store = Store::within(directory).map_err(|error| error.to_string())?;
+    let partial = store.begin(copy, manifest).map_err(|error| error.to_string())?;
+    for piece in 0..partial.manifest.pieces() {
+        if !partial.has(piece).map_err(|error| error.to_string())? {
+            let params = PieceParams { manifest: copy.manifest, piece };
+            let bytes = ask_piece(client, holders, params).await?;
+            partial.write(piece, &bytes).map_err(|error| error.to_string())?;
+        }
+        progress.step(format_args!("piece {} of {}", piece + 1, partial.manifest.pieces()));
+    }
+    let stored = partial.finish().map_err(|error| error.to_string())?;
+    let model = directory.join(copy.name.as_str());
+    let version = copy.version.to_string();
+    let from = stored.repository.join(copy.name.as_str());
+    let moved = fs::create_dir_all(&model).and_then(|()| {
+        for entry in fs::read_dir(&from)? {
+            let name = entry?.file_name();
+            // What belongs to the model may be there with another version of it.
+            if name == version.as_str() || !model.join(&name).exists() {
+                fs::rename(from.join(&name), model.join(&name))?;
+            }
+        }
+        fs::remove_dir_all(&stored.repository)
+    });
+    moved.map_err(|error| error.to_string())
+}
+
+/// Asks one after the other until somebody gives a piece. It comes in parts, spread over the time that the sender allows.
+async fn ask_piece(client: &Client, holders: &[&MemberRow], params: PieceParams) -> Result<Bytes, String> {
+    let mut why = "nobody has it".to_owned();
+    for row in holders {
+        let to = Destination { node: row.node, address: row.address };
+        let call = Outbound::new(method::MODELS_PIECE, params);
+        let parts = client.pool().transport().call_streaming(to, call);
+        match timeout(RESPONSE_TIMEOUT, joined_payloads(parts, PIECE_BYTES as usize)).await {
+            Ok(Ok(piece)) => return Ok(piece),
+            Ok(Err(reason)) => why = reason,
+            Err(_) => why = format!("{} does not answer", row.name),
+        }
+    }
+    Err(why)
+}
+
+/// Asks one after the other until somebody answers.
+async fn ask<P: Serialize + Copy, R: serde::de::DeserializeOwned>(
+    client: &Client,
+    holders: &[&MemberRow],
+    method: &'static str,
+    params: P,
+) -> Result<(R, Bytes), String> {
+    let mut why = "nobody has it".to_owned();
+    for row in holders {
+        let to = Destination { node: row.node, address: row.address };
+        let call = client.pool().transport().call(to, Outbound::new(method, params));
+        match timeout(RESPONSE_TIMEOUT, call).await {
+            Ok(Ok(reply)) => match decode_part(&reply.result) {
+                Ok(result) => return Ok((result, reply.payload)),
+                Err(fault) => why = fault.message,
+            },
+            Ok(Err(lost)) => why = lost.to_string(),
+            Err(_) => why = format!("{} does not answer", row.name),
+        }
+    }
+    Err(why)
+}

@@ -1,0 +1,362 @@
+//! `lineside models rm`, `restore`, `rollback` and `history`: which versions of a model may serve in the cluster.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use clap::Args;
+use lineside_client::{Client, Standing};
+use lineside_member::push_targets;
+use lineside_mesh::Destination;
+use lineside_wire::{
+    DesiredModel, DesiredParams, DesiredResult, MemberRow, ModelInfo, ModelName, ModelState, ModelVersion,
+    RemoveParams, RemoveResult, RollbackParams, RollbackResult, RolloutState, VersionState, method,
+};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::{Instant, sleep};
+
+use super::super::connect::{ConnectArgs, label, members, not_answered};
+use crate::{
+    exit::{Exit, Failure, Outcome},
+    output::{self, Format, FormatArgs, Table, first, utc},
+};
+
+/// Timeout for a member's response.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Longest wait for a version to be loaded.
+pub(super) const LOAD_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Pause between two looks at the member list.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Which model, and which of its versions.
+#[derive(Debug, Args)]
+pub(super) struct VersionArgs {
+    /// The model's name
+    pub(super) model: ModelName,
+    /// Only this version
+    #[arg(long = "version", id = "model_version", value_name = "N")]
+    pub(super) version: Option<ModelVersion>,
+    #[command(flatten)]
+    pub(super) connect: ConnectArgs,
+    #[command(flatten)]
+    pub(super) format: FormatArgs,
+}
+
+/// `lineside models rm`.
+#[derive(Debug, Args)]
+pub(super) struct RemoveArgs {
+    #[command(flatten)]
+    version: VersionArgs,
+    /// Remove the whole model: also older versions in a repository, which would otherwise serve again
+    #[arg(long, conflicts_with = "model_version")]
+    all: bool,
+}
+
+/// `lineside models rollback`.
+#[derive(Debug, Args)]
+pub(super) struct RollbackArgs {
+    /// The model's name
+    model: ModelName,
+    /// The version that shall serve, also one that was rolled back [default: the one before the current one]
+    #[arg(long, value_name = "N")]
+    to: Option<ModelVersion>,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+/// `lineside models history`.
+#[derive(Debug, Args)]
+pub(super) struct HistoryArgs {
+    /// The model's name
+    model: ModelName,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+impl RemoveArgs {
+    /// Removes versions from the cluster, and says which one serves now.
+    pub(super) fn run(self) -> Outcome {
+        let Self { version: VersionArgs { model, version, connect, format }, all } = self;
+        connect.run_for(Some(method::MODELS_REMOVE), async move |client| {
+            let rows = members(client).await?.members;
+            let target = if all { upgraded_target(&rows)? } else { sharing(&rows)?[0] };
+            let params = RemoveParams { name: model.clone(), version, restore: false, all };
+            let result: RemoveResult = ask(client, target, method::MODELS_REMOVE, &params).await?;
+            let removed = changed(&result);
+            let is_done = |rows: &[MemberRow]| {
+                let is_loading = |(_, own): (_, &ModelInfo)| own.state == ModelState::Loading;
+                !serves_any(rows, &model, &removed) && !listed(rows, &model).any(is_loading)
+            };
+            let (rows, _) = wait(client, RESPONSE_TIMEOUT, is_done).await?;
+            match format.output {
+                Format::Json => output::json(&result.removals)?,
+                Format::Table => output::note(format_args!(
+                    "{model} version {} is removed: copies are deleted, what came by `models push` as well, and files \
+                     that people put into a repository stay there without serving",
+                    joined(&removed)
+                )),
+            }
+            let serving: BTreeSet<_> = serving(&rows, &model).map(|(_, version)| version).collect();
+            let hint = if all || version.is_some() {
+                String::new()
+            } else {
+                format!("; `lineside models rm {model} --all` removes the whole model")
+            };
+            match serving.last() {
+                None if format.output == Format::Json => {}
+                None => output::note(format_args!("no version of {model} serves now")),
+                Some(_) => output::note(format_args!("{}{hint}", who_serves(&rows, &model))),
+            }
+            Ok(Exit::Ok)
+        })
+    }
+}
+
+impl VersionArgs {
+    /// Restores removed versions whose files are still in a repository.
+    pub(super) fn restore(self) -> Outcome {
+        let Self { model, version, connect, format } = self;
+        connect.run_for(Some(method::MODELS_REMOVE), async move |client| {
+            let rows = members(client).await?.members;
+            let params = RemoveParams { name: model.clone(), version, restore: true, all: false };
+            let result: RemoveResult = ask(client, sharing(&rows)?[0], method::MODELS_REMOVE, &params).await?;
+            let restored = changed(&result);
+            let states = || rows.iter().filter_map(|row| row.member.as_ref());
+            let idle = states().filter_map(|member| member.shared.as_ref()?.idle.get(&model)).flatten();
+            let listed = states().flat_map(|member| &member.models).filter(|own| own.name == model);
+            if !idle.copied().chain(listed.map(|own| own.version)).any(|version| restored.contains(&version)) {
+                return Err(Failure::new(
+                    Exit::Failure,
+                    format!("no machine has the files of {model} any more"),
+                    "copies were deleted when it was removed, and nobody had put it into a repository by hand",
+                    "bring it in again: lineside models push FILE",
+                ));
+            }
+            match format.output {
+                Format::Json => output::json(&result.removals)?,
+                Format::Table => output::note(format_args!(
+                    "{model} version {} is back where its files still are",
+                    joined(&restored)
+                )),
+            }
+            Ok(Exit::Ok)
+        })
+    }
+}
+
+impl RollbackArgs {
+    /// Puts another version into service, and waits until it has taken over.
+    pub(super) fn run(self) -> Outcome {
+        let Self { model, to, connect, format } = self;
+        connect.run_for(Some(method::MODELS_ROLLBACK), async move |client| {
+            let rows = members(client).await?.members;
+            let params = RollbackParams { name: model.clone(), to };
+            let result: RollbackResult = ask(client, upgraded_target(&rows)?, method::MODELS_ROLLBACK, &params).await?;
+            let (target, out) = (result.version, BTreeSet::from_iter(result.rolled_back.iter().copied()));
+            let is_done = |rows: &[MemberRow]| {
+                serves_any(rows, &model, &BTreeSet::from([target])) && !serves_any(rows, &model, &out)
+            };
+            let (rows, is_done) = wait(client, LOAD_TIMEOUT, is_done).await?;
+            if !is_done {
+                return Err(Failure::new(
+                    Exit::Failure,
+                    format!("the rollback of {model} to version {target} is recorded, and has not taken effect everywhere"),
+                    who_serves(&rows, &model),
+                    format!(
+                        "`lineside models {model}` says why; with node.control = \"explicit\", `lineside models load \
+                         {model}` loads it"
+                    ),
+                ));
+            }
+            match format.output {
+                Format::Json => output::json(&result)?,
+                Format::Table => {
+                    output::note(who_serves(&rows, &model));
+                    if let Some(newest) = out.last() {
+                        output::note(format_args!(
+                            "version {} is rolled back and kept: `lineside models rollback {model} --to {newest}` undoes this",
+                            joined(&out)
+                        ));
+                    }
+                }
+            }
+            Ok(Exit::Ok)
+        })
+    }
+}
+
+impl HistoryArgs {
+    /// Shows the desired state of a model and the changes that led to it.
+    pub(super) fn run(self) -> Outcome {
+        let Self { model, connect, format } = self;
+        connect.run_for(Some(method::MODELS_DESIRED), async move |client| {
+            let rows = members(client).await?.members;
+            let params = DesiredParams { model: Some(model.clone()), after: None };
+            let result: DesiredResult =
+                ask(client, upgraded_target(&rows)?, method::MODELS_DESIRED, &params).await?;
+            let Some(record) = result.models.first() else {
+                let what = format!("no member that shares its models has had {model}");
+                return Err(Failure::new(Exit::Failure, what, "", "`lineside models` lists the models"));
+            };
+            match format.output {
+                Format::Json => output::json(record)?,
+                Format::Table => {
+                    output::data(format_args!("{}\n{}", versions(record, &rows), history(record, &rows)))?
+                }
+            }
+            Ok(Exit::Ok)
+        })
+    }
+}
+
+fn versions(record: &DesiredModel, rows: &[MemberRow]) -> Table {
+    let mut table = Table::new(["VERSION", "STATE", "CONTENT", "SERVES ON"]);
+    for entry in record.versions.iter().rev() {
+        let of_version = || listed(rows, &record.name).filter(|(_, own)| own.version == entry.version);
+        let rollout = of_version().find_map(|(_, own)| Some(own.engine.as_ref()?.rollout.as_ref()?.state));
+        let serving = serving(rows, &record.name).filter(|(_, version)| *version == entry.version);
+        let names: Vec<_> = serving.map(|(row, _)| label(rows, row)).collect();
+        let state = match (entry.state, rollout) {
+            (VersionState::Removed, _) => "removed",
+            (VersionState::RolledBack, _) => "rolled back",
+            (VersionState::Active, Some(RolloutState::Running)) => "canary",
+            (VersionState::Active, Some(RolloutState::Back)) => "failed its rollout",
+            (VersionState::Active, _) if names.is_empty() => "idle",
+            (VersionState::Active, _) => "serving",
+        };
+        let content = entry.manifest.map(|manifest| manifest.short()).unwrap_or_default();
+        table.row([entry.version.to_string(), state.to_owned(), content, first(&names)]);
+    }
+    table
+}
+
+fn history(record: &DesiredModel, rows: &[MemberRow]) -> Table {
+    let mut table = Table::new(["CHANGE", "TIME", "ACTION", "VERSION", "CONTENT", "BY"]);
+    for entry in record.history.iter().rev() {
+        let node = entry.revision.node;
+        let member =
+            rows.iter().find(|row| row.node == node).map_or_else(|| node.short(), |row| label(rows, row));
+        table.row([
+            entry.revision.counter.to_string(),
+            utc(entry.at_ms / 1000),
+            entry.action.as_str().to_owned(),
+            entry.version.to_string(),
+            entry.manifest.map(|manifest| manifest.short()).unwrap_or_default(),
+            if entry.by.is_empty() { format!("files on {member}") } else { entry.by.clone() },
+        ]);
+    }
+    table
+}
+
+/// The members that share their models: any of them passes on what it gets.
+pub(super) fn sharing(rows: &[MemberRow]) -> Result<Vec<&MemberRow>, Failure> {
+    let sharing = push_targets(rows);
+    if sharing.is_empty() {
+        return Err(Failure::new(
+            Exit::Failure,
+            "no member shares its models".to_owned(),
+            "each serves what lies in its own repository",
+            "set node.share = true on the nodes and start them again, or copy the file to each of them",
+        ));
+    }
+    Ok(sharing)
+}
+
+/// The first of them, which must keep desired states.
+fn upgraded_target(rows: &[MemberRow]) -> Result<&MemberRow, Failure> {
+    let target = sharing(rows)?[0];
+    let desired = target.member.as_ref().and_then(|member| member.shared.as_ref()?.desired);
+    desired.map(|_| target).ok_or_else(|| {
+        Failure::new(
+            Exit::Failure,
+            "no member can carry out this command".to_owned(),
+            "all that share their models are of an earlier release",
+            "upgrade one of them, or use `lineside models rm NAME --version N`",
+        )
+    })
+}
+
+async fn ask<R: DeserializeOwned>(
+    client: &Client,
+    row: &MemberRow,
+    method: &'static str,
+    params: &(impl Serialize + Sync),
+) -> Result<R, Failure> {
+    let to = Destination { node: row.node, address: row.address };
+    let result = client.pool().ask_at(to, method, params, Instant::now() + RESPONSE_TIMEOUT).await;
+    result.map_err(|error| not_answered(&error))
+}
+
+/// Polls the member list until it `is_done` or the timeout has passed. Returns the last list, and which it was.
+async fn wait(
+    client: &Client,
+    timeout: Duration,
+    is_done: impl Fn(&[MemberRow]) -> bool,
+) -> Result<(Vec<MemberRow>, bool), Failure> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let rows = members(client).await?.members;
+        let is_done = is_done(&rows);
+        if is_done || deadline <= Instant::now() {
+            return Ok((rows, is_done));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The versions that a removal or restore changed. Members of earlier releases list the contents only.
+fn changed(RemoveResult { removals, versions }: &RemoveResult) -> BTreeSet<ModelVersion> {
+    removals.iter().map(|removal| removal.version).chain(versions.iter().copied()).collect()
+}
+
+fn joined(versions: &BTreeSet<ModelVersion>) -> String {
+    versions.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// The versions of a model that the running members list.
+fn listed<'a>(
+    rows: &'a [MemberRow],
+    name: &'a ModelName,
+) -> impl Iterator<Item = (&'a MemberRow, &'a ModelInfo)> {
+    let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
+    let models =
+        alive.flat_map(|row| row.member.iter().flat_map(|member| &member.models).map(move |own| (row, own)));
+    models.filter(move |(_, own)| own.name == *name)
+}
+
+/// Those that serve, or would at a request.
+fn serving<'a>(
+    rows: &'a [MemberRow],
+    name: &'a ModelName,
+) -> impl Iterator<Item = (&'a MemberRow, ModelVersion)> {
+    let serves = |own: &ModelInfo| {
+        own.state == ModelState::Ready || own.engine.as_ref().is_some_and(|engine| engine.on_demand)
+    };
+    listed(rows, name).filter(move |(_, own)| serves(own)).map(|(row, own)| (row, own.version))
+}
+
+/// Whether one of these versions serves on a member that follows the cluster's desired state.
+fn serves_any(rows: &[MemberRow], name: &ModelName, versions: &BTreeSet<ModelVersion>) -> bool {
+    let shares = |row: &MemberRow| row.member.as_ref().is_some_and(|member| member.shared.is_some());
+    serving(rows, name).any(|(row, version)| shares(row) && versions.contains(&version))
+}
+
+/// Which version of a model serves on which machines, as a sentence.
+fn who_serves(rows: &[MemberRow], name: &ModelName) -> String {
+    let versions: BTreeSet<_> = serving(rows, name).map(|(_, version)| version).collect();
+    let parts = versions.iter().rev().map(|version| {
+        let serving = serving(rows, name).filter(|(_, own)| own == version);
+        let names: Vec<_> = serving.map(|(row, _)| label(rows, row)).collect();
+        format!("version {version} serves on {}", first(&names))
+    });
+    let parts: Vec<_> = parts.collect();
+    if parts.is_empty() {
+        format!("no version of {name} serves")
+    } else {
+        format!("{name} {}", parts.join(", and "))
+    }
+}

@@ -1,0 +1,102 @@
+//! Where this member differs from the desired state because of a local file, and the command that ends it. Pure.
+
+use lineside_wire::{Diagnostic, ModelCopy, ModelName, NodeId, Severity, VersionState, problem};
+
+use crate::{Conflict, DesiredState, Inventory, KnownModels, LocalFiles, RepositoryFile};
+
+/// The inputs of [`Differences::diagnostics`].
+pub struct Differences<'a> {
+    /// The desired state on this member.
+    pub desired: &'a DesiredState,
+    /// Knows which files were deleted here.
+    pub known: &'a KnownModels,
+    /// The versions that the members hold.
+    pub inventory: &'a Inventory<'a>,
+    /// The versions in this member's repository.
+    pub files: &'a [RepositoryFile],
+    /// Of the plan.
+    pub conflicts: &'a [Conflict],
+    /// Gives the name of a member.
+    pub name_of: &'a dyn Fn(NodeId) -> String,
+}
+
+impl Differences<'_> {
+    /// Lists the differences for `status`.
+    pub fn diagnostics(&self, local: &mut LocalFiles) -> Vec<Diagnostic> {
+        let ignored = local.ignored(self.files, self.desired, self.inventory).into_iter().map(|(file, serving)| {
+            let RepositoryFile { name, version, path, .. } = file;
+            let message = format!(
+                "{path} or its settings changed, and the change does not serve: that is {name} version {version}, and \
+                 version {serving} from the cluster has replaced it. `lineside models push {path}` there makes it the \
+                 next version"
+            );
+            diagnostic(Severity::Problem, name, message)
+        });
+        let lost = self.conflicts.iter().filter(|conflict| !conflict.here.by_hand);
+        let lost = lost.filter_map(|conflict| self.lost_push(conflict));
+        ignored.chain(self.inventory.names().filter_map(|name| self.deleted(name))).chain(lost).collect()
+    }
+
+    /// The files here that differ from the cluster's content of their version.
+    #[must_use]
+    pub fn conflict(&self) -> Option<String> {
+        let mut by_hand = self.conflicts.iter().filter(|conflict| conflict.here.by_hand);
+        let Conflict { here: ModelCopy { name, version, .. }, elsewhere } = by_hand.next()?;
+        let file = self.files.iter().find(|file| file.name == *name && file.version == *version);
+        let path = file.map_or("PATH", |file| &file.path);
+        let more = match by_hand.count() {
+            0 => String::new(),
+            more => format!("; {more} more versions differ (`lineside models copies`)"),
+        };
+        Some(format!(
+            "{name} version {version} is another file here than the one that came from {}, which the other members have: \
+             `lineside models push {path}` makes it the next version everywhere, or delete it here{more}",
+            (self.name_of)(elsewhere.origin)
+        ))
+    }
+
+    /// A version that was deleted here and serves on elsewhere, while an older one answers here.
+    fn deleted(&self, name: &ModelName) -> Option<Diagnostic> {
+        let serving = self.inventory.serving(name);
+        let here = serving.clone().filter(|holding| holding.node == self.inventory.own);
+        let ModelCopy { version: here, manifest, .. } =
+            here.map(|holding| holding.copy).max_by_key(|copy| copy.version)?;
+        let newer = serving.map(|holding| holding.copy).filter(|copy| {
+            // An earlier content of the same version, which was pushed here, may have taken its place.
+            (*here < copy.version || (*here == copy.version && *manifest != copy.manifest))
+                && self.desired.state(name, copy.version) == VersionState::Active
+                && self.known.is_deleted(copy, self.desired)
+        });
+        let version = newer.map(|copy| copy.version).max()?;
+        let back = if *here < version {
+            format!("`lineside models rollback {name} --to {here}` has all serve version {here}, or ")
+        } else {
+            String::new()
+        };
+        let message = format!(
+            "{name} version {version} was deleted from its repository and serves on elsewhere, while older files answer \
+             there: {back}`lineside models rollback {name} --to {version}` copies it back"
+        );
+        Some(diagnostic(Severity::Problem, name, message))
+    }
+
+    /// A push to this member that lost against another one with the same number, until the model changes again.
+    fn lost_push(&self, Conflict { here, elsewhere }: &Conflict) -> Option<Diagnostic> {
+        let ModelCopy { name, version, .. } = here;
+        let entry = self.desired.entry(name, *version)?;
+        let is_lost = here.origin == self.inventory.own
+            && entry.source != self.inventory.own
+            && entry.revision.counter == self.desired.counter(name);
+        let message = format!(
+            "{name} version {version} was pushed here and on {} at the same time, and the other content serves: push \
+             {} again if it shall serve",
+            (self.name_of)(elsewhere.origin),
+            here.manifest.short()
+        );
+        is_lost.then(|| diagnostic(Severity::Warning, name, message))
+    }
+}
+
+fn diagnostic(severity: Severity, name: &ModelName, message: String) -> Diagnostic {
+    Diagnostic { severity, about: problem::COPIES.to_owned(), model: Some(name.clone()), message }
+}

@@ -1,0 +1,76 @@
+//! Which files a pushed version takes over from the version before it: settings, labels and tokenizer. Pure.
+
+use std::path::Path;
+
+use lineside_wire::{ManifestFile, ModelManifest};
+
+use crate::manifest::OF_VERSION;
+
+const SETTINGS: [&str; 2] = ["model.toml", "config.pbtxt"];
+
+/// A version with one of these describes itself, and another version's labels or tokenizer would contradict it.
+const DESCRIPTIONS: [&str; 3] = ["tokenizer.json", "config.json", "genai_config.json"];
+
+/// Extensions of settings, labels, vocabularies and chat templates. Weights and signatures belong to one version.
+const EXTENSIONS: [&str; 12] =
+    ["toml", "pbtxt", "txt", "json", "jinja", "model", "names", "labels", "csv", "tsv", "yaml", "yml"];
+
+/// A path without the directory of the version: a file means the same in it and beside it.
+fn within(path: &str) -> &str {
+    path.strip_prefix(OF_VERSION).unwrap_or(path)
+}
+
+/// Whether a later version can inherit the file at this path of a manifest.
+#[must_use]
+pub fn is_inheritable(path: &str) -> bool {
+    let extension = Path::new(path).extension().and_then(|extension| extension.to_str());
+    let is_listed = extension.is_some_and(|extension| EXTENSIONS.contains(&&*extension.to_ascii_lowercase()));
+    // Known answers are those of the weights that they came with.
+    !within(path).starts_with("golden/") && (is_listed || within(path) == "labels")
+}
+
+/// The files of `base` that a version with the paths `pushed` inherits.
+#[must_use]
+pub fn inherited<'a>(base: &'a ModelManifest, pushed: &[&str]) -> Vec<&'a ManifestFile> {
+    let has = |names: &[&str]| pushed.iter().any(|path| names.contains(&within(path)));
+    if has(&SETTINGS) {
+        return Vec::new();
+    }
+    let is_described = has(&DESCRIPTIONS) || pushed.iter().any(|path| path.ends_with(".gguf"));
+    let is_wanted = |path: &str| {
+        is_inheritable(path) && !has(&[within(path)]) && (!is_described || SETTINGS.contains(&within(path)))
+    };
+    base.files.iter().filter(|file| is_wanted(&file.path)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn inherits(pushed: &[&str]) -> Vec<String> {
+        let paths = [
+            "labels.txt",
+            "model.toml",
+            "tokenizer.json",
+            "version/golden/good.json",
+            "version/model.onnx",
+            "version/model.onnx.data",
+            "version/model.onnx.signature",
+        ];
+        let file = |path: &str| ManifestFile { path: path.to_owned(), bytes: 0, pieces: Vec::new() };
+        let base = ModelManifest { files: paths.map(file).into() };
+        inherited(&base, pushed).into_iter().map(|file| file.path.clone()).collect()
+    }
+
+    #[test]
+    fn bare_file_inherits_settings_labels_and_tokenizer_but_no_weights() {
+        assert_eq!(inherits(&["version/model.onnx"]), ["labels.txt", "model.toml", "tokenizer.json"]);
+    }
+
+    #[test]
+    fn pushed_files_are_never_replaced_or_contradicted() {
+        assert_eq!(inherits(&["version/model.onnx", "version/labels.txt"]), ["model.toml", "tokenizer.json"]);
+        assert_eq!(inherits(&["version/model.gguf"]), ["model.toml"]);
+        assert_eq!(inherits(&["version/model.onnx", "config.pbtxt"]), [""; 0]);
+    }
+}

@@ -1,0 +1,144 @@
+//! Fetches the files that a pushed version inherits from the one that serves, so that they are pushed and signed with it.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::Write as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use lineside_client::Standing;
+use lineside_copies::{Manifest, inherited};
+use lineside_disk::FileWorker;
+use lineside_mesh::{Destination, Mesh, Outbound, joined_payloads};
+use lineside_wire::{
+    ContentHash, ManifestParams, MemberRow, ModelCopy, ModelName, ModelState, ModelVersion, PIECE_BYTES,
+    PieceParams, decode_part, method,
+};
+use tokio::time::timeout;
+
+use super::PushError;
+
+/// Timeout for a manifest or one chunk: a busy member makes chunks wait for their turn.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The files that a version inherits, on the local disk.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Inheritance {
+    /// The version that they come from.
+    pub from: ModelVersion,
+    /// By their paths in a manifest.
+    pub files: BTreeMap<String, PathBuf>,
+}
+
+impl Inheritance {
+    /// Longest wait for [`Self::is_pending`] to end. Files that cannot be read are never announced.
+    pub const PENDING_TIMEOUT: Duration = Duration::from_secs(30);
+
+    /// Whether a version of the model has begun to serve, and its member is still hashing its files. A push would miss them.
+    #[must_use]
+    pub fn is_pending(rows: &[MemberRow], name: &ModelName) -> bool {
+        let alive = rows.iter().filter(|row| row.state.parse() == Ok(Standing::Alive));
+        let sharing = alive
+            .filter_map(|row| row.member.as_ref())
+            .filter_map(|member| Some((member, member.shared.as_ref()?)));
+        let (mut serving, mut announced) = (None, None);
+        for (member, shared) in sharing {
+            // A version with a reason serves from files that have changed since, and is not announced.
+            let ready = member
+                .models
+                .iter()
+                .filter(|model| model.state == ModelState::Ready && model.reason.is_none());
+            serving = serving.max(ready.filter(|model| model.name == *name).map(|model| model.version).max());
+            let copies = shared.copies.iter().filter(|copy| copy.name == *name && copy.serves);
+            announced = announced.max(copies.map(|copy| copy.version).max());
+        }
+        announced < serving
+    }
+
+    /// Downloads into `directory` what a version with the files `pushed` inherits from the highest version that serves, up
+    /// to `version`. Returns `None` if that is nothing.
+    ///
+    /// # Errors
+    /// No member gives the files, or they cannot be written.
+    pub async fn fetch(
+        mesh: &Mesh,
+        rows: &[MemberRow],
+        (name, version): (&ModelName, Option<ModelVersion>),
+        pushed: &BTreeMap<String, PathBuf>,
+        directory: &Path,
+    ) -> Result<Option<Self>, PushError> {
+        let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+        let shared = present.filter_map(|row| Some((row, row.member.as_ref()?.shared.as_deref()?)));
+        let copies = shared.flat_map(|(row, shared)| shared.copies.iter().map(move |copy| (row, copy)));
+        let is_candidate = |copy: &ModelCopy| {
+            copy.name == *name && copy.serves && version.is_none_or(|version| copy.version <= version)
+        };
+        let copies: Vec<_> = copies.filter(|(_, copy)| is_candidate(copy)).collect();
+        let holders_of = |base: &ModelCopy| {
+            let same = copies.iter().filter(|(_, copy)| copy.manifest == base.manifest);
+            same.map(|(row, _)| Destination { node: row.node, address: row.address }).collect::<Vec<_>>()
+        };
+        // Where machines differ, the content that most of them serve.
+        let rank = |copy: &&ModelCopy| (copy.version, holders_of(copy).len(), copy.changed_ms);
+        let Some(base) = copies.iter().map(|(_, copy)| *copy).max_by_key(rank) else { return Ok(None) };
+        let pushed: Vec<_> = pushed.keys().map(String::as_str).collect();
+        let mut failure = String::new();
+        for holder in holders_of(base) {
+            match download(mesh, holder, base.manifest, &pushed, directory).await {
+                Ok(files) => return Ok((!files.is_empty()).then_some(Self { from: base.version, files })),
+                Err(reason) => failure = reason,
+            }
+        }
+        Err(PushError::Lost(format!("the settings of version {} cannot be fetched: {failure}", base.version)))
+    }
+
+    /// The file names, for people.
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
+        self.files.keys().map(|path| path.strip_prefix("version/").unwrap_or(path).to_owned()).collect()
+    }
+}
+
+async fn download(
+    mesh: &Mesh,
+    from: Destination,
+    hash: ContentHash,
+    pushed: &[&str],
+    directory: &Path,
+) -> Result<BTreeMap<String, PathBuf>, String> {
+    let call = mesh.call(from, Outbound::new(method::MODELS_MANIFEST, ManifestParams { manifest: hash }));
+    let reply =
+        timeout(CALL_TIMEOUT, call).await.map_err(|_| "timeout")?.map_err(|error| error.to_string())?;
+    let document = decode_part(&reply.result).map_err(|fault| fault.message)?;
+    let manifest = Manifest::received(document, hash).map_err(|error| error.to_string())?;
+    let wanted = inherited(manifest.document(), pushed).into_iter().enumerate();
+    let files: BTreeMap<_, _> =
+        wanted.map(|(at, file)| (file.path.clone(), directory.join(at.to_string()))).collect();
+    let disk = FileWorker::default();
+    let (made, paths) = (directory.to_owned(), files.clone());
+    let create = move || {
+        let created =
+            fs::create_dir_all(made).and_then(|()| paths.values().try_for_each(|path| fs::write(path, "")));
+        created.map_err(|error| error.to_string())
+    };
+    disk.run(create).await.map_err(|error| error.to_string())?;
+    for number in 0..manifest.pieces() {
+        let Some(piece) = manifest.piece(number) else { break };
+        let Some(path) = files.get(piece.path).cloned() else { continue };
+        let call = Outbound::new(method::MODELS_PIECE, PieceParams { manifest: hash, piece: number });
+        let parts = joined_payloads(mesh.call_streaming(from, call), PIECE_BYTES as usize);
+        let bytes: Bytes = timeout(CALL_TIMEOUT, parts).await.map_err(|_| "timeout")??;
+        if !piece.matches(&bytes) {
+            return Err(format!("{} changed while it was read", piece.path));
+        }
+        let append = move || {
+            let file = File::options().append(true).open(path);
+            file.and_then(|mut file| file.write_all(&bytes)).map_err(|error| error.to_string())
+        };
+        disk.run(append).await.map_err(|error| error.to_string())?;
+    }
+    Ok(files)
+}
