@@ -196,13 +196,6 @@ fn humantime(text: &str) -> Result<Duration, String> {
     read_time(text).ok_or_else(|| "write a time, for example 90s or 5m".to_owned())
 }
 
-async fn connected(
-    identity: impl lineside_client::IntoIdentity,
-    addresses: &[String],
-) -> Result<Client, Failure> {
-    Client::connect(identity, addresses).await.map_err(|error| super::connect::not_connected(&error))
-}
-
 async fn listed(client: &Client) -> Result<Vec<MemberRow>, Failure> {
     Ok(client.members().await.map_err(|error| not_answered(&error))?.members)
 }

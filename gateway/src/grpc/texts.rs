@@ -107,7 +107,7 @@ impl CallState {
         let place = shared.enter_held(caller.charged).map_err(status::of_fault)?;
         let timeout = shorter(self.timeout, understood.timeout());
         let left = latest.map(|latest| latest.saturating_duration_since(Instant::now()));
-        let (request, head) = self.text_request(understood).map_err(status::of_fault)?;
+        let (request, head) = self.text_request(understood, caller).map_err(status::of_fault)?;
         drop(room);
         let context = CallContext { traceparent: traceparent.take(), ..CallContext::default() };
         let timeout = shorter(timeout, left);
@@ -120,7 +120,11 @@ impl CallState {
         Ok(StreamedText { text, head })
     }
 
-    fn text_request(&self, understood: Understood) -> Result<(TextRequest, TextHead), Fault> {
+    fn text_request(
+        &self,
+        understood: Understood,
+        caller: &Caller,
+    ) -> Result<(TextRequest, TextHead), Fault> {
         let (id, params, payload) = understood.into_parts();
         let inputs: Vec<_> = params.inputs.iter().filter(|input| input.name != STREAM).collect();
         let [input] = inputs[..] else {
@@ -137,7 +141,7 @@ impl CallState {
         let wanted = || invalid(format!("{INPUT} must be one element of BYTES, a text in UTF-8"));
         let prompt = to_raw_value(text.ok_or_else(wanted)?).expect("a text is JSON");
         let options = options(&params.parameters)?;
-        let models = self.cluster().models();
+        let models = caller.visible_models(self.cluster().models());
         let version = params.version.map(|version| version.to_string());
         let found = generation::find(&models, Some(params.model.as_str()), version.as_deref())?;
         let head = TextHead { id, model: params.model.as_str().to_owned(), version: found.0.version };

@@ -168,7 +168,7 @@ async fn answer<'p>(
     }
     let (name, version) = named(&called);
     ctx.may(Permission::Infer, Some(name))?;
-    let models = ctx.cluster().models();
+    let models = ctx.caller.visible_models(ctx.cluster().models());
     let found = generation::find(&models, Some(name), version)?;
     let has_version = version.is_some();
     let called = called.clone().into_owned();

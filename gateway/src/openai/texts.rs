@@ -92,7 +92,7 @@ async fn answer(ctx: &mut RequestContext<'_, '_>, form: Form) -> Result<Answer, 
             prompts(prompt)?
         }
     };
-    let models = ctx.cluster().models();
+    let models = ctx.caller.visible_models(ctx.cluster().models());
     let found = generation::find(&models, name, None)?;
     let model = found.0.name.clone();
     // Where the request names no model, its caller may still not use this one.

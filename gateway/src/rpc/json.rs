@@ -33,7 +33,7 @@ use crate::{
     jsonrpc::{self, Call, Document, Id, Outcome},
     oip::{self, InferRequest},
     request_context::RequestContext,
-    request_log::LoggedRequest,
+    request_log::{Ended, LoggedRequest},
     route,
     shared::{has_run, shorter},
     socket::{Out, Outbox},
@@ -239,6 +239,10 @@ impl Asker<'_> {
     fn end_logged(&self, logged: LoggedRequest, outcome: Outcome) -> Outcome {
         if self.is_logged {
             logged.end_as(&self.gateway.shared, outcome.as_ref());
+        } else {
+            // The HTTP request is written down instead, but it has status 200 and names no model.
+            let ended = outcome.as_ref().map_or_else(Ended::from, |_| Ended::well(StatusCode::OK));
+            logged.count(&self.gateway.shared, &ended);
         }
         outcome
     }

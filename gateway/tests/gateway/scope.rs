@@ -38,15 +38,8 @@ const FOREIGN_REQUEST: &str = "part-17";
 
 const IMAGE: &[u8] = b"\xff\xd8\xff\xe0 made up";
 
-/// Routes that still name other models. `/metrics` takes no key, and is documented to.
-const NAMES_OTHER_MODELS: &[&str] = &[
-    "GET /metrics",
-    // Known fault: their errors list all language models, as they do not use `Caller::visible_models` yet.
-    "POST /api/chat",
-    "POST /api/generate",
-    "POST /v1/chat/completions",
-    "POST /v1/completions",
-];
+/// Routes that name other models. `/metrics` takes no key, and is documented to.
+const NAMES_OTHER_MODELS: &[&str] = &["GET /metrics"];
 
 /// A cluster whose member names its models in every field that can.
 struct NamingCluster(Line);

@@ -8,7 +8,7 @@ use lineside_certs::{
 use lineside_client::{AskError, Client, Standing};
 use lineside_wire::{FaultCode, MemberRow, Role, method};
 
-use super::{connected, give, listed};
+use super::{super::connect::connect, give, listed};
 use crate::{
     commands::{
         certs::local_authority::{unusable_authority, unusable_identity},
@@ -39,7 +39,7 @@ impl Operator {
         let Ready { config, identity, is_named, addresses } = ready;
         let own = identity.identity().node();
         let role = identity.identity().role();
-        let client = connected(identity, &addresses).await?;
+        let client = connect(&identity, &addresses).await?;
         let rows = listed(&client).await?;
         let found = match wanted {
             Some(wanted) => select(&rows, wanted)?.node,
@@ -52,7 +52,7 @@ impl Operator {
         client.close().await;
         let admin = if is_named { None } else { admin(&config, &passphrase)? };
         let Some(admin) = admin else { return Err(nobody_may(&label(&rows, &rows[at]))) };
-        let client = connected(admin, &addresses).await?;
+        let client = connect(&admin, &addresses).await?;
         Ok((Self { config, client }, rows, at))
     }
 
@@ -65,7 +65,7 @@ impl Operator {
         let is_admin = identity.identity().role() == Role::Admin;
         let identity = if is_admin || is_named { Some(identity) } else { admin(&config, &passphrase)? };
         let identity = identity.ok_or_else(|| nobody_may("every member"))?;
-        let client = connected(identity, &addresses).await?;
+        let client = connect(&identity, &addresses).await?;
         let rows = listed(&client).await?;
         Ok((Self { config, client }, rows))
     }
