@@ -461,7 +461,7 @@ mod tests {
         let tag = crate::identity::ClusterTag(7);
         let sender = Identity::new(tag, WELD, "10.0.0.2:7443".parse().unwrap(), 2);
         let heard = Rc::new(RefCell::new(Summaries::new(PRESS)));
-        let said = MemberSummary { shared: 7, ..summary(WELD, 2, 5) };
+        let said = MemberSummary { shared: 7, extensions: 9, ..summary(WELD, 2, 5) };
         let later = [said.encode(), vec![0xa5; 8]].concat();
         // Foca passes on the bytes of whatever was news, as they came.
         let key = SummaryHandler(Rc::clone(&heard)).receive_item(&later, Some(&sender));
