@@ -132,7 +132,11 @@ async fn no_answer_tells_whether_a_network_lay_between_gateway_and_model() {
     let seed = rand::random();
     let mut random = StdRng::seed_from_u64(seed);
     let mut answered = 0;
-    for round in 0..ROUNDS {
+    for round in 0..4 * ROUNDS {
+        // Most requests are wrong on purpose, and some seeds draw few that are not.
+        if ROUNDS <= round && ROUNDS / 4 < answered {
+            break;
+        }
         let request = Request::draw(&mut random);
         let (one, other) = (request.send(&mut here).await, request.send(&mut there).await);
         // Whether a microsecond is enough is a matter of luck.

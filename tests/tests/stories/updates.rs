@@ -11,6 +11,7 @@ use std::{
 };
 
 use lineside_tests::{Floor, PATIENCE, Plan, Release, eventually};
+use lineside_wire::{MemberRow, Role};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -38,7 +39,22 @@ async fn start(floor: &mut Floor, others: &[&str]) {
     let press = Plan::up("press").set("node.share", true).set("gateway.model_control", "open");
     let others: Vec<_> =
         others.iter().map(|name| empty(floor, name).set("gateway.model_control", "open")).collect();
-    floor.start_all([press].into_iter().chain(others)).await;
+    start_each(floor, [press].into_iter().chain(others)).await;
+}
+
+/// Starts members and waits until they know each other. `Floor::formed` would wait for an empty repository to serve nothing.
+async fn start_each(floor: &mut Floor, plans: impl IntoIterator<Item = Plan>) {
+    let mut names = Vec::new();
+    for plan in plans {
+        names.push(plan.name().to_owned());
+        floor.start(plan).await;
+    }
+    for name in &names {
+        for other in &names {
+            let shares = |row: &MemberRow| row.member.as_ref().is_some_and(|member| member.shared.is_some());
+            floor.sees(name, other, "shares its models", shares).await;
+        }
+    }
 }
 
 async fn all_serve(floor: &Floor, names: &[&str], model: &str, versions: &[u64]) {
@@ -157,7 +173,7 @@ async fn push_that_loses_a_task_or_does_not_fit_needs_force() {
 async fn gateway_without_a_node_inherits_and_simultaneous_pushes_get_different_versions() {
     let mut floor = Floor::empty(&["surface-defects"]).await;
     start(&mut floor, &["weld"]).await;
-    floor.start_all([Plan::gateway("gate").set("gateway.model_control", "open")]).await;
+    floor.start(Plan::gateway("gate").set("gateway.model_control", "open")).await;
     all_serve(&floor, &["press", "weld"], "surface-defects", &[1]).await;
     floor
         .sees("gate", "press", "shares its model", |row| {
@@ -186,7 +202,8 @@ async fn gateway_without_a_node_inherits_and_simultaneous_pushes_get_different_v
 async fn signature_covers_what_a_push_inherits() {
     let mut floor = Floor::founded(&["surface-defects"], Plan::up("press").set("node.share", true)).await;
     let weld = empty(&floor, "weld").set("node.signed_only", true);
-    floor.join_all("press", [weld]).await;
+    let token = floor.token("press", Role::Node, &[]).await;
+    floor.start(weld.joining(&token)).await;
     serves(&floor, "press", "surface-defects", &[1]).await;
     let file = put(&floor.path("laptop/surface-defects.onnx"), &retrained(DEFECTS, 2));
     run(&floor, "press", &["models", "sign", &file, "--no-inherit"]).await;
@@ -318,7 +335,7 @@ async fn released_member_follows_pushes_rollbacks_and_removals_and_keeps_them_wh
     let Some(release) = Release::Second.binary() else { return };
     let mut floor = Floor::empty(&["add"]).await;
     let weld = empty(&floor, "weld");
-    floor.start_all([Plan::up("press").set("node.share", true).run_by(Some(release)), weld]).await;
+    start_each(&mut floor, [Plan::up("press").set("node.share", true).run_by(Some(release)), weld]).await;
     all_serve(&floor, &ALL, "add", &[1]).await;
     let file = put(&floor.path("laptop/add.onnx"), &retrained(ADD, 2));
     run(&floor, "weld", &["models", "push", &file]).await;
