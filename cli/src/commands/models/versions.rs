@@ -205,7 +205,7 @@ impl HistoryArgs {
             match format.output {
                 Format::Json => output::json(record)?,
                 Format::Table => {
-                    output::data(format_args!("{}\n{}", versions(record, &rows), history(record, &rows)))?
+                    output::data(format_args!("{}\n{}", versions(record, &rows), history(record, &rows)))?;
                 }
             }
             Ok(Exit::Ok)
