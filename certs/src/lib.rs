@@ -28,6 +28,7 @@
 //! | who is at the other end | [`peer_identity`] |
 //! | what that one may call | [`roles::may`] |
 //! | what HTTPS is served with, under which names | [`WebCertificate`], [`WebName`] |
+//! | who wrote pushed settings | [`Identity::sign_revision`], [`Trust::verify_revision`] |
 //! | why a handshake was refused | [`Refusal`] |
 //!
 //! ```
@@ -100,6 +101,7 @@ mod refusal;
 mod renewal;
 mod request;
 pub mod roles;
+mod settings;
 mod show;
 mod template;
 mod tls;
@@ -133,6 +135,7 @@ pub use request::{
     CertificateRequest, EnrolError, RENEW_EXPORTER_LABEL, REQUEST_FILE, REQUEST_KEY_FILE, enrolled_from_pem,
     enrolled_to_pem, request_from_pem,
 };
+pub use settings::{InvalidRevision, revisions_digest};
 pub use show::CertificateSummary;
 pub use tls::{
     Joining, PresentedAuthority, TlsError, client_config, client_config_by, join_client_config,

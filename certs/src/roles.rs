@@ -48,6 +48,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::MEMBER_DRAIN, &[Node, Gateway, Admin]),
     (method::MEMBER_CORDON, &[Node, Gateway, Admin]),
     (method::MEMBER_UNDRAIN, &[Node, Gateway, Admin]),
+    // Other members may only list the signed revisions: checked where it is served.
     (method::MEMBER_SETTINGS, &[Node, Gateway, Admin]),
     (method::CLUSTER_MEMBERS, EVERYBODY),
     (method::CLUSTER_WATCH, EVERYBODY),

@@ -17,6 +17,7 @@
 //! | to find | look in |
 //! |---|---|
 //! | how a member starts, reloads and stops; signals, systemd | `lifecycle` |
+//! | how pushed settings are merged, ordered and relayed | `config::revisions`, `lifecycle::pushed_settings` |
 //! | what it knows of the others, and tells them | `cluster` |
 //! | which RPC method is answered by whom | `rpc` |
 //! | what the gateway needs of this process: nodes, settings, readiness | `gateway` |

@@ -447,6 +447,9 @@ pub struct MemberState {
     /// The models that it shares; absent on a member that does not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared: Option<Box<SharedModels>>,
+    /// Summary of its pushed settings; absent on releases that do not relay them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings: Option<crate::SettingsState>,
 }
 
 impl MemberState {
@@ -478,6 +481,7 @@ impl MemberState {
             diagnostics: Vec::new(),
             labels: BTreeMap::new(),
             shared: None,
+            settings: None,
         }
     }
 
@@ -488,8 +492,8 @@ impl MemberState {
     #[must_use]
     pub fn extensions(&self) -> Option<Vec<u8>> {
         let desired = self.shared.as_ref().and_then(|shared| Some((shared.desired?, &shared.idle)));
-        let is_empty = self.diagnostics.is_empty() && desired.is_none();
-        let fields = (&self.diagnostics, desired);
+        let is_empty = self.diagnostics.is_empty() && desired.is_none() && self.settings.is_none();
+        let fields = (&self.diagnostics, desired, self.settings);
         (!is_empty).then(|| rmp_serde::to_vec(&fields).expect("our own types are serializable"))
     }
 }

@@ -1,6 +1,11 @@
-//! `member.settings`: settings that an administrator pushes to a member.
+//! `member.settings`: settings that an administrator pushes to a member, and the signed revisions that members relay.
+
+use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::NodeId;
 
 /// The params of `member.settings`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -10,6 +15,14 @@ pub struct SettingsParams {
     /// The settings as TOML, for the steps that need them.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
+    /// The revision that this step belongs to. Without one the settings stay on this member, and are not relayed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<RevisionHeader>,
+}
+
+impl SettingsParams {
+    /// The params of `list`.
+    pub const LIST: Self = Self { step: SettingsStep::List, text: String::new(), revision: None };
 }
 
 /// A step on the way from a file to settings that are kept.
@@ -26,6 +39,12 @@ pub enum SettingsStep {
     Keep,
     /// Puts the old ones back.
     TakeBack,
+    /// Returns the revisions that this member has. The only step that other members may call.
+    List,
+    /// Renews the lease of the push in progress, which keeps other pushes out.
+    Renew,
+    /// Stores a finished revision, to be relayed and applied where it is missing.
+    Publish,
 }
 
 /// The result of `member.settings`.
@@ -40,4 +59,82 @@ pub struct SettingsResult {
     /// Why they cannot be used here; then nothing was changed.
     #[serde(default)]
     pub mistakes: Vec<String>,
+    /// The result of `list`, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub revisions: Vec<SettingsRevision>,
+}
+
+/// The identity of a revision, which also orders it: by counter, then by id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RevisionId {
+    /// One more than the highest counter that the administrator saw.
+    pub counter: u64,
+    /// Random. Orders pushes that did not see each other.
+    pub id: u32,
+}
+
+impl fmt::Display for RevisionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{:08x}", self.counter, self.id)
+    }
+}
+
+/// Everything of a revision but its text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevisionHeader {
+    /// The revision's place in the order.
+    pub id: RevisionId,
+    /// The label selector, `line=4` or `line`; absent for all members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// Members of earlier releases that took this push directly. They cannot report that themselves.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub delivered: Vec<NodeId>,
+    /// The administrator's certificate chain, DER.
+    pub certificates: Vec<ByteBuf>,
+    /// The administrator's signature of the cluster id, the fields above `certificates`, and the text.
+    pub signature: ByteBuf,
+}
+
+/// One push, signed by its administrator.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsRevision {
+    /// Order, selector and signature.
+    pub header: RevisionHeader,
+    /// The pushed file, TOML.
+    pub text: String,
+}
+
+impl SettingsRevision {
+    /// Makes a revision that is not signed yet.
+    #[must_use]
+    pub fn unsigned(id: RevisionId, to: Option<String>, text: String) -> Self {
+        let (certificates, signature) = Default::default();
+        Self { header: RevisionHeader { id, to, delivered: Vec::new(), certificates, signature }, text }
+    }
+
+    /// Whether the revision is for a member with these labels.
+    #[must_use]
+    pub fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
+        let Some(to) = self.header.to.as_deref() else { return true };
+        let (name, value) = to.split_once('=').map_or((to, None), |(name, value)| (name, Some(value)));
+        labels.get(name.trim()).is_some_and(|own| value.is_none_or(|value| own == value.trim()))
+    }
+}
+
+/// A member's summary of its pushed settings, part of its [`MemberState`](crate::MemberState).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsState {
+    /// Digest of its revisions, 0 for none. A member with another digest calls `list`.
+    #[serde(default)]
+    pub digest: u32,
+    /// Whether it has joined, and has not yet received the revisions of the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub joining: bool,
+    /// Whether it waits for its turn to restart with relayed settings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waiting: bool,
+    /// Whether it has new settings that are neither kept nor rolled back yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub changing: bool,
 }

@@ -1,6 +1,7 @@
 //! `lineside config check | show | push`.
 
 pub(super) mod push;
+mod revision;
 mod rolling;
 
 use std::path::PathBuf;

@@ -206,14 +206,16 @@ pub fn load(sources: &Sources) -> Result<LoadedConfig, InvalidConfig> {
 
 /// The pushed settings are in the data directory, which the others name.
 fn pushed(sources: &Sources) -> PushedSettings {
-    PushedSettings::of(gathered(sources, None).config.data_dir())
+    PushedSettings::of(gathered(sources, []).config.data_dir())
 }
 
 fn load_with(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Result<LoadedConfig, InvalidConfig> {
-    gathered(sources, pushed).finish()
+    let guard = self::pushed(sources).guard();
+    let guard = guard.as_ref().map(|(file, text)| (&**file, *text));
+    gathered(sources, pushed.into_iter().chain(guard)).finish()
 }
 
-fn gathered(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Loading {
+fn gathered<'a>(sources: &Sources, pushed: impl IntoIterator<Item = (&'a Path, &'a [u8])>) -> Loading {
     let mut loading = Loading::default();
     if let Some(file) = &sources.file {
         match std::fs::read(file) {
@@ -223,7 +225,7 @@ fn gathered(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Loading {
             }
         }
     }
-    if let Some((file, text)) = pushed {
+    for (file, text) in pushed {
         loading.file(file, text, Layer::Pushed);
     }
     loading.environment(&sources.environment);

@@ -2,6 +2,8 @@
 //!
 //! Keys replace keys, and `[[brokers]]` tables replace tables of the same name.
 
+use std::collections::BTreeMap;
+
 use toml::{Table, Value};
 
 use super::brokers::{REMOVE, SECTION};
@@ -53,6 +55,24 @@ pub(crate) fn merge(before: &str, push: &str) -> String {
     }
     let Ok(text) = toml::to_string(&all) else { return push.to_owned() };
     if all.contains_key(SECTION) && !hides_own { format!("{MERGES_BROKERS}\n{text}") } else { text }
+}
+
+/// Lists what a text sets, in the units that a push replaces: `gateway.burst`, `brokers.NAME`, and `brokers` for `brokers = []`.
+pub(crate) fn entries(settings: &str) -> BTreeMap<String, Value> {
+    let mut entries = BTreeMap::new();
+    for (section, value) in settings.parse::<Table>().unwrap_or_default() {
+        match value {
+            Value::Table(keys) => {
+                entries.extend(keys.into_iter().map(|(key, value)| (format!("{section}.{key}"), value)));
+            }
+            Value::Array(tables) if !tables.is_empty() => entries.extend(tables.into_iter().map(|table| {
+                let name = table.get("name").and_then(Value::as_str).unwrap_or_default();
+                (format!("{section}.{name}"), table)
+            })),
+            other => drop(entries.insert(section, other)),
+        }
+    }
+    entries
 }
 
 /// Replaces tables in place, so that pushing the same table again changes nothing, and appends the new ones.

@@ -7,9 +7,10 @@ mod brokers;
 mod error;
 mod keys;
 mod load;
-mod merge;
+pub(crate) mod merge;
 mod pushed;
 mod reload;
+pub(crate) mod revisions;
 mod setting;
 mod show;
 #[cfg(test)]
@@ -37,6 +38,7 @@ pub use load::{ConfigSource, Flag, LoadedConfig, Origin, Sources, load, load_fil
 pub use merge::REPLACES_ALL;
 pub use pushed::{Beginning, PushedSettings};
 pub use reload::{BrokerChange, ChangedKeys, changed_keys};
+pub use revisions::next_counter;
 pub use show::{Style, sample, show_json, show_text};
 pub use units::{Size, read_time};
 

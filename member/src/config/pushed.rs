@@ -31,6 +31,11 @@ const OLD_FILE: &str = "settings.toml.old";
 /// There until the new ones are kept; its text says how far the trial is.
 const TRIAL_FILE: &str = "settings.toml.trial";
 
+/// Exists while the gateway requires keys as a precaution. Its settings override the pushed ones.
+const GUARD_FILE: &str = "settings.guard.toml";
+
+const GUARD: &str = "# Removed automatically when this member has the pushed settings of its cluster.\n[gateway]\nkeys = \"required\"\n";
+
 /// Longest file of settings, in bytes: the sample with all comments has a twentieth of it.
 const SETTINGS_BYTES_MAX: u64 = 1 << 20;
 
@@ -69,6 +74,21 @@ impl PushedSettings {
     /// Where they are.
     pub fn file(&self) -> PathBuf {
         self.directory.join(FILE)
+    }
+
+    /// The path and the settings of the key guard, if it is set.
+    pub(crate) fn guard(&self) -> Option<(PathBuf, &'static [u8])> {
+        let file = self.directory.join(GUARD_FILE);
+        disk::is_there(&file).unwrap_or_default().then_some((file, GUARD.as_bytes()))
+    }
+
+    /// Sets or clears the key guard, and returns whether that is a change.
+    pub(crate) fn set_guard(&self, is_set: bool) -> io::Result<bool> {
+        if self.guard().is_some() == is_set {
+            return Ok(false);
+        }
+        let file = self.directory.join(GUARD_FILE);
+        if is_set { write(&file, GUARD.as_bytes()) } else { remove(&file) }.map(|()| true)
     }
 
     /// Their text; `None` where none were pushed.

@@ -17,7 +17,7 @@ use lineside_client::{EnrolFailure, TokenFate, enrol};
 use lineside_wire::{RenewParams, Role};
 use tokio::{net::lookup_host, time::timeout};
 
-use super::data_dir::state_directory;
+use super::{data_dir::state_directory, pushed_settings::mark_joining};
 use crate::{
     Roles, RunOptions,
     authority::ca_key,
@@ -162,6 +162,12 @@ async fn join(config: &Config, roles: Roles, token: &Token) -> Result<Identity, 
     let directory = data.join(IDENTITY_DIRECTORY);
     let spent =
         "free space or mend the directory, and make a new token (`lineside token create`): this one is used";
+    // Before the identity: no power cut may leave a member that does not know that it lacks the pushed settings.
+    mark_joining(&data, seeds(token).await).or_fail(
+        FailureKind::Failed,
+        format!("cannot write to {}", data.display()),
+        spent,
+    )?;
     Identity::store(&directory, &issued).or_fail(
         FailureKind::Failed,
         format!("cannot store the new identity in {}", directory.display()),

@@ -1,21 +1,39 @@
-//! Takes settings that an administrator pushes (`member.settings`): checks them, puts them in force, and restarts on trial.
+//! Pushed settings of a running member: `member.settings`, the trial after a restart, and the relay between members.
+//!
+//! `store` carries out every change, one at a time. `relay` fetches revisions from other members while this one runs, and
+//! `prefetch` does so before its gateway opens. `diagnostics` words what differs.
 
-use std::{sync::Arc, time::Duration};
+mod diagnostics;
+mod prefetch;
+mod relay;
+mod store;
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use lineside_disk::FileWorker;
 use lineside_mesh::{Incoming, Served};
 use lineside_wire::{
     Fault, FaultCode, MemberState, PayloadBuilder, SettingsParams, SettingsResult, SettingsStep, decode_part,
 };
-use tokio::time::sleep;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
 
+pub(super) use self::{
+    prefetch::{Prefetched, prefetch},
+    store::{SettingsStore, mark_joining},
+};
+use self::{relay::Relay, store::Effects};
 use super::{
     cordon::{DrainSignal, may},
+    running_member::RunningMember,
     signals::ReloadSignal,
 };
-use crate::config::{
-    BrokerChange, ChangedKeys, Config, ConfigSource, InvalidConfig, Origin, PushedSettings, changed_keys,
-};
+use crate::config::{BrokerChange, ChangedKeys, Config, ConfigSource, InvalidConfig, Origin, changed_keys};
 
 /// How long a member that was restarted with new settings waits to hear that it is well: its models may load for minutes.
 const TRIAL: Duration = Duration::from_secs(300);
@@ -27,126 +45,100 @@ const OWN_KEYS: [&str; 5] =
 /// Serves `member.settings`, on whichever mesh it comes.
 #[derive(Clone)]
 pub(crate) struct SettingsRpc {
-    source: ConfigSource,
-    /// Those that the process was started with: what needs a restart is as it was then.
-    started: Arc<Config>,
-    has_gateway: bool,
+    /// Locked on the file worker's thread alone, never on the network's.
+    store: Arc<Mutex<SettingsStore>>,
+    files: FileWorker,
+    /// Wakes the relay after a step of a push.
+    changed: Arc<Notify>,
     reload: ReloadSignal,
     leave: DrainSignal,
-    files: Arc<FileWorker>,
 }
 
 impl SettingsRpc {
-    pub(crate) fn new(
-        source: ConfigSource,
-        started: &Config,
-        has_gateway: bool,
-        reload: ReloadSignal,
-        leave: DrainSignal,
-    ) -> Self {
-        let started = Arc::new(started.clone());
-        Self { source, started, has_gateway, reload, leave, files: Arc::default() }
+    pub(super) fn new(store: SettingsStore, reload: ReloadSignal, leave: DrainSignal) -> Self {
+        let store = Arc::new(Mutex::new(store));
+        Self { store, files: FileWorker::default(), changed: Arc::default(), reload, leave }
     }
 
     /// Serves one call, if its caller may.
     pub(crate) fn serve(&self, call: Incoming, local: &MemberState) -> Served {
-        let asked = may(&call, local).and_then(|()| decode_part::<SettingsParams>(&call.params));
-        let params = match asked {
+        let params = decode_part::<SettingsParams>(&call.params).and_then(|params| match params.step {
+            // Revisions are signed, so any member may relay them.
+            SettingsStep::List => Ok(params),
+            _ => may(&call, local).map(|()| params),
+        });
+        let params = match params {
             Ok(params) => params,
             Err(fault) => {
                 call.reply.fail(&fault, None);
                 return Served::Done;
             }
         };
-        let by = format!("{} {} ({})", call.peer.role, call.peer.name, call.peer.node);
-        tracing::info!(step = ?params.step, by, "settings are pushed");
+        let is_change = !matches!(params.step, SettingsStep::List | SettingsStep::Renew);
+        if is_change {
+            let by = format!("{} {} ({})", call.peer.role, call.peer.name, call.peer.node);
+            tracing::info!(step = ?params.step, by, "settings are pushed");
+        }
         let own = self.clone();
         Served::Later(Box::pin(async move {
-            let step = params.step;
-            match own.carry_out(params).await {
-                Ok(result) => {
-                    call.reply.answer(&result, None, PayloadBuilder::new());
-                    if step == SettingsStep::Restart {
-                        own.leave.restart();
-                    }
+            let now = Instant::now();
+            match own.with_store(move |store| store.step(params, now)).await {
+                Ok(Ok(result)) => call.reply.answer(&result, None, PayloadBuilder::new()),
+                Ok(Err(reason)) => call.reply.fail(&Fault::new(FaultCode::InvalidRequest, reason), None),
+                Err(error) => {
+                    let text = format!("the settings cannot be written here: {error}");
+                    call.reply.fail(&Fault::new(FaultCode::Internal, text), None);
                 }
-                Err(fault) => call.reply.fail(&fault, None),
+            }
+            if is_change {
+                own.changed.notify_one();
             }
         }))
     }
 
-    async fn carry_out(
+    /// Runs work on the store, and signals the reload or restart that it asks for.
+    async fn with_store<T: Send + 'static>(
         &self,
-        SettingsParams { step, text }: SettingsParams,
-    ) -> Result<SettingsResult, Fault> {
-        let source = self.source.clone();
-        let started = Arc::clone(&self.started);
-        let has_gateway = self.has_gateway;
+        work: impl FnOnce(&mut SettingsStore) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, String> {
+        let Self { store, reload, leave, .. } = self.clone();
         let work = move || {
-            let pushed = source.pushed();
-            let text = match step {
-                SettingsStep::Check | SettingsStep::Apply => {
-                    pushed.with(&text).map_err(|error| error.to_string())?
-                }
-                SettingsStep::Restart | SettingsStep::Keep | SettingsStep::TakeBack => text,
-            };
-            let result = match step {
-                SettingsStep::Check | SettingsStep::Apply => compare(&source, &started, has_gateway, &text),
-                SettingsStep::Restart | SettingsStep::Keep | SettingsStep::TakeBack => {
-                    SettingsResult::default()
-                }
-            };
-            let was_on_trial = pushed.is_on_trial();
-            if step == SettingsStep::Keep && !pushed.is_new() {
-                return Ok(None);
+            let mut store = store.lock().unwrap_or_else(PoisonError::into_inner);
+            let result = work(&mut store);
+            // Signalled here, because the files have changed even if the caller has gone.
+            let Effects { reloads, restarts } = store.take_effects();
+            if restarts {
+                leave.restart();
+            } else if reloads {
+                reload.ring();
             }
-            let done = match step {
-                SettingsStep::Check => Ok(()),
-                SettingsStep::Apply if result.mistakes.is_empty() => pushed.replace(text.as_bytes()),
-                SettingsStep::Apply => Ok(()),
-                SettingsStep::Restart => pushed.order_trial(),
-                SettingsStep::Keep => pushed.keep(),
-                SettingsStep::TakeBack => pushed.take_back(),
-            };
-            done.map(|()| Some((result, was_on_trial))).map_err(|error| error.to_string())
+            result.map_err(|error| error.to_string())
         };
-        let done = self.files.run(work).await.map_err(|error| {
-            Fault::new(FaultCode::Internal, format!("the settings cannot be written here: {error}"))
-        })?;
-        let (result, was_on_trial) = done.ok_or_else(|| {
-            let text = "it has taken the new settings back: it could not start with them, or nobody said in time that it is \
-                        well; its log says why";
-            Fault::new(FaultCode::InvalidRequest, text)
-        })?;
-        match step {
-            SettingsStep::TakeBack if was_on_trial => self.leave.restart(),
-            SettingsStep::Apply | SettingsStep::TakeBack if result.mistakes.is_empty() => self.reload.ring(),
-            _ => {}
-        }
-        Ok(result)
+        self.files.run(work).await.map_err(|error| error.to_string())
     }
 
-    /// Goes back to the old settings if nobody says in time that this member is well with the new ones. Never ends.
-    pub(crate) async fn watch_trial(self) -> &'static str {
-        let pushed = self.source.pushed();
-        if pushed.is_on_trial() {
-            sleep(TRIAL).await;
-            self.end_trial(&pushed);
+    /// Rolls back if the settings that this process started with are not confirmed in time. Never ends.
+    async fn watch_trial(self) -> &'static str {
+        sleep(TRIAL).await;
+        if let Err(error) = self.with_store(SettingsStore::end_trial).await {
+            tracing::error!(error, "the old settings cannot be put back");
         }
         std::future::pending().await
     }
+}
 
-    fn end_trial(&self, pushed: &PushedSettings) {
-        if !pushed.is_on_trial() {
-            return;
-        }
-        tracing::error!(
-            "nobody has said that this member is well with its new settings: it goes back to the old ones"
-        );
-        match pushed.take_back() {
-            Ok(()) => self.leave.restart(),
-            Err(error) => tracing::error!(%error, "the old settings cannot be put back"),
-        }
+impl RunningMember {
+    /// Keeps the pushed settings in step with the cluster, and ends their trial.
+    pub(super) fn follow_settings(&mut self, settings: SettingsRpc) {
+        self.background.spawn(settings.clone().watch_trial());
+        let relay = Relay {
+            settings,
+            local: Arc::clone(&self.local),
+            discovery: self.discovery.clone(),
+            cluster_state: Arc::clone(&self.cluster_state),
+            mesh: self.mesh.clone(),
+        };
+        self.background.spawn(Box::pin(relay.run()));
     }
 }
 
@@ -191,7 +183,7 @@ fn compare(source: &ConfigSource, started: &Config, has_gateway: bool, text: &st
             });
         }
     }
-    SettingsResult { live, later, mistakes: Vec::new() }
+    SettingsResult { live, later, ..SettingsResult::default() }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use lineside_certs::{Credentials, Identity};
+use lineside_certs::Identity;
 use lineside_node::{
     Node,
     runtime::{self, RuntimeLibrary},
@@ -17,7 +17,7 @@ use super::{
     cordon::OperatorRpc,
     data_dir::{self, DataDirLock},
     discovery_setup, mesh_setup, node_setup, port_check,
-    pushed_settings::SettingsRpc,
+    pushed_settings::{Prefetched, SettingsRpc, prefetch},
     reload::Reloader,
     running_member::RunningMember,
     started::Started,
@@ -59,7 +59,8 @@ pub(crate) async fn start(
     port_check::check(config, roles)?;
     let library = roles.node.then(|| runtime::find(config.node.onnxruntime.as_deref())).transpose()?;
     let bootstrap = bootstrap::bootstrap(config, roles, options).await?;
-    let (mut running, started) = assemble(config, roles, options, reloads, data_dir, library, bootstrap)?;
+    let prefetched = Box::pin(prefetch(config, roles, &options.config_source, &bootstrap)).await?;
+    let (mut running, started) = assemble(prefetched, roles, options, reloads, data_dir, library, bootstrap)?;
     started.log(config);
     if let Some(greet) = &options.on_started {
         let greeting = greet(started);
@@ -89,7 +90,7 @@ fn open_catalog(config: &Config, identity: &Identity) -> Option<Catalog> {
 ///
 /// Not async: what comes in on a socket is looked at when this has returned, so no peer is served half-made.
 fn assemble(
-    config: &Config,
+    Prefetched { store, credentials, config }: Prefetched,
     roles: Roles,
     options: &RunOptions,
     reloads: watch::Receiver<u64>,
@@ -97,6 +98,7 @@ fn assemble(
     library: Option<RuntimeLibrary>,
     bootstrap: Bootstrap,
 ) -> Result<(RunningMember, Started), MemberError> {
+    let config = &config;
     // Before anything is written that a first start leaves behind.
     let shares = roles.node && models::shares(config);
 
@@ -104,12 +106,11 @@ fn assemble(
     let token = bootstrap.first_token();
     let Bootstrap { identity, origin, clock, authority, problem, seeds } = bootstrap;
     let skews = Arc::new(ClockSkews::new(clock.behind().is_some()));
-    let credentials = Credentials::new(Arc::clone(&identity), clock);
     let metrics = TrustMetrics::new(credentials.clone());
     let ca = authority.map(|authority| CaHandle::start(authority, &credentials)).transpose()?;
     let opened = discovery_setup::open(config, &identity, seeds)?;
     let state = initial_state(config, roles, &identity, ca.is_some(), opened.epoch());
-    let local = LocalMember::new(identity.cluster(), state);
+    let local = LocalMember::new(identity.cluster(), MemberState { settings: Some(store.state()), ..state });
 
     // What it answers.
     let catalog = shares.then(|| open_catalog(config, &identity)).flatten();
@@ -121,13 +122,7 @@ fn assemble(
     let pieces = node.clone().filter(|_| catalog.is_some());
     let pieces = pieces.map(|node| PieceServer::new(node, config.node.share_rate.0));
     let (operators, orders) = OperatorRpc::new(options.drain.clone());
-    let pushed = SettingsRpc::new(
-        options.config_source.clone(),
-        config,
-        roles.gateway,
-        options.reload.clone(),
-        options.drain.clone(),
-    );
+    let pushed = SettingsRpc::new(store, options.reload.clone(), options.drain.clone());
     let service = Arc::new(MemberService::new(
         Arc::clone(&local),
         node.as_ref().map(Node::service),
@@ -239,7 +234,7 @@ fn assemble(
     running.copy_jobs();
     running.report(config, (problem, sharing), http, addresses.clone());
     running.take_orders(config, orders, reloader, reloads);
-    running.background.spawn(pushed.watch_trial());
+    running.follow_settings(pushed);
     let started = Started {
         cluster: identity.cluster(),
         origin,

@@ -15,7 +15,8 @@
 //! `ping`, `member.state`, `trust.get`, `log`, `cluster.watch`, `models.rollout` and the methods by which models are copied are
 //! the member's for every caller; `certs.renew` and
 //! `certs.web` are the authority's, on members that have its key; `member.drain`, `member.cordon` and `member.undrain` are
-//! operators' orders (`cordon`), and so is `member.settings` (`pushed_settings`). They are never forwarded.
+//! operators' orders (`cordon`), and so is `member.settings` (`pushed_settings`), whose step `list` members call, too. They are
+//! never forwarded.
 
 use std::sync::{Arc, OnceLock};
 

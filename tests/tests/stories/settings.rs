@@ -1,9 +1,10 @@
 //! Settings for many members at once.
 
-use std::{fs, net::TcpListener, path::Path};
+use std::{fs, net::TcpListener, path::Path, time::SystemTime};
 
-use lineside_certs::AUTHORITY_DIRECTORY;
-use lineside_tests::{Floor, Plan};
+use lineside_certs::{AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY, Identity};
+use lineside_tests::{Ended, Floor, PATIENCE, Plan, Release, eventually};
+use lineside_wire::{MemberRow, Role};
 
 use crate::draining::copy_private;
 
@@ -62,4 +63,143 @@ async fn pushed_brokers_are_merged_by_name_and_those_that_stop_are_listed() {
     assert!(removed.contains("gateway: brokers (restarted); stopped camera-4\n"), "{removed}");
     let shown = floor.lineside_in(floor.member("gateway").data(), &["config", "show"]).await.stdout;
     assert!(shown.contains("camera-5") && !shown.contains("camera-4"), "{shown}");
+}
+
+const KEYS_REQUIRED: &str = "[gateway]\nkeys = \"required\"\n";
+
+/// Pushes a text from the CA host, `office`.
+async fn push(floor: &Floor, text: &str, flags: &[&str]) -> Ended {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, text).unwrap();
+    floor.lineside("office", &[&["config", "push", file.path().to_str().unwrap()], flags].concat()).await
+}
+
+async fn must_push(floor: &Floor, text: &str, flags: &[&str]) {
+    let pushed = push(floor, text, flags).await;
+    assert_eq!(pushed.code, Some(0), "{pushed:?}");
+}
+
+/// The status of one request without a key.
+async fn keyless_status(floor: &Floor, gateway: &str) -> u16 {
+    floor.http(gateway).get("/v2/models/add").await.unwrap().status
+}
+
+/// The pushed settings that a member has kept; `None` during a change.
+fn kept(floor: &Floor, name: &str) -> Option<String> {
+    let data = floor.member(name).data();
+    let text = fs::read_to_string(data.join("settings.toml")).ok()?;
+    (!data.join("settings.toml.before").exists()).then_some(text)
+}
+
+async fn until_kept(floor: &Floor, name: &str, setting: &str) -> String {
+    eventually(&format!("{name} keeps {setting}"), PATIENCE, async || match kept(floor, name) {
+        Some(text) if text.contains(setting) => Ok(text),
+        other => Err(format!("{other:?}")),
+    })
+    .await
+}
+
+fn reports(row: &MemberRow, text: &str) -> bool {
+    row.member.iter().flat_map(|member| &member.diagnostics).any(|found| found.message.contains(text))
+}
+
+#[tokio::test]
+async fn a_gateway_that_joins_or_returns_requires_keys_from_its_first_request() {
+    let mut floor = Floor::founded(&["add"], Plan::up("office")).await;
+    floor.join_all("office", [Plan::gateway("hall")]).await;
+    assert_eq!(keyless_status(&floor, "hall").await, 200);
+    floor.member_mut("hall").kill();
+    floor.sees("office", "hall", "is down", |row| row.state == "down").await;
+    must_push(&floor, KEYS_REQUIRED, &[]).await;
+
+    floor.restart("hall").await;
+    assert_eq!(keyless_status(&floor, "hall").await, 401);
+    let token = floor.token("office", Role::Gateway, &[]).await;
+    floor.start(Plan::gateway("gate").joining(&token)).await;
+    assert_eq!(keyless_status(&floor, "gate").await, 401);
+    for name in ["hall", "gate"] {
+        until_kept(&floor, name, "required").await;
+    }
+}
+
+#[tokio::test]
+async fn a_joining_member_applies_the_revisions_for_its_labels_and_restarts_for_them() {
+    let mut floor = Floor::founded(&["add"], Plan::node("office").set("member.labels", "line=4")).await;
+    must_push(&floor, "[gateway]\nburst = 9\n", &[]).await;
+    must_push(&floor, "[gateway]\ngrpc = \"127.0.0.1:0\"\n", &["--to", "line=4"]).await;
+    let token = floor.token("office", Role::Gateway, &[]).await;
+    let other = floor.token("office", Role::Gateway, &[]).await;
+    floor.start(Plan::gateway("hall").set("member.labels", "line=4").joining(&token)).await;
+    floor.start(Plan::gateway("gate").set("member.labels", "line=5").joining(&other)).await;
+    assert!(until_kept(&floor, "hall", "grpc").await.contains("burst = 9"));
+    assert!(!until_kept(&floor, "gate", "burst = 9").await.contains("grpc"));
+}
+
+#[tokio::test]
+async fn concurrent_pushes_leave_all_members_with_the_same_settings() {
+    let mut floor = Floor::founded(&["add"], Plan::up("office")).await;
+    floor.join_all("office", [Plan::gateway("hall"), Plan::gateway("gate")]).await;
+    let (first, second) = tokio::join!(
+        push(&floor, "[gateway]\nburst = 1\n", &[]),
+        push(&floor, "[gateway]\nburst = 2\n", &[])
+    );
+    let outcomes = [(first, "burst = 1"), (second, "burst = 2")];
+    assert!(
+        outcomes.iter().all(|(push, _)| push.code == Some(0) || push.stderr.contains("another push")),
+        "{outcomes:?}"
+    );
+    let text = until_kept(&floor, "office", "burst").await;
+    assert!(
+        outcomes.iter().any(|(push, value)| push.code == Some(0) && text.contains(value)),
+        "{outcomes:?}"
+    );
+    for name in ["hall", "gate"] {
+        assert_eq!(kept(&floor, name).as_ref(), Some(&text), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_relayed_revision_that_is_rolled_back_is_reported_until_it_is_corrected() {
+    let mut floor = Floor::founded(&["add"], Plan::node("office")).await;
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    must_push(&floor, &format!("[gateway]\ngrpc = \"{}\"\n", taken.local_addr().unwrap()), &[]).await;
+    let token = floor.token("office", Role::Gateway, &[]).await;
+    floor.start(Plan::gateway("hall").joining(&token)).await;
+    floor
+        .sees("office", "hall", "has rolled back", |row| row.state == "alive" && reports(row, "rolled back"))
+        .await;
+    must_push(&floor, "[gateway]\ngrpc = \"127.0.0.1:0\"\n", &[]).await;
+    floor.sees("office", "hall", "is in step", |row| !reports(row, "rolled back")).await;
+}
+
+#[tokio::test]
+async fn revisions_reach_a_member_that_joins_after_a_rotation_of_the_ca() {
+    let mut floor = Floor::founded(&["add"], Plan::up("office")).await;
+    must_push(&floor, "[gateway]\nburst = 9\n", &[]).await;
+    floor.authority().rotation_start(SystemTime::now()).unwrap();
+    let office = floor.member("office").data().join(IDENTITY_DIRECTORY);
+    eventually("the CA host has a certificate of the new CA", PATIENCE, async || {
+        let generation = Identity::load(&office).map_err(|error| error.to_string())?.holder().generation;
+        if generation == 2 { Ok(()) } else { Err(format!("generation {generation}")) }
+    })
+    .await;
+    floor.authority().rotation_finish(SystemTime::now()).unwrap();
+    let token = floor.token("office", Role::Gateway, &[]).await;
+    floor.start(Plan::gateway("hall").joining(&token)).await;
+    until_kept(&floor, "hall", "burst = 9").await;
+}
+
+#[tokio::test]
+async fn a_member_of_an_earlier_release_that_missed_a_push_is_reported_and_catches_up_after_its_upgrade() {
+    let Some(release) = Release::Second.binary() else { return };
+    let mut floor = Floor::founded(&["add"], Plan::up("office")).await;
+    must_push(&floor, KEYS_REQUIRED, &[]).await;
+    floor.start(Plan::node("press").run_by(Some(release))).await;
+    floor
+        .sees("office", "office", "reports press", |row| reports(row, "press lacks settings revision"))
+        .await;
+    floor.member_mut("press").kill();
+    floor.restart_as("press", |plan| plan.run_by(None)).await;
+    until_kept(&floor, "press", "required").await;
+    floor.sees("office", "office", "reports nothing", |row| !reports(row, "lacks")).await;
 }

@@ -8,11 +8,14 @@ use std::{
 
 use clap::Args;
 use lineside_client::{AskError, Client, Standing};
-use lineside_wire::{MemberRow, NodeId, SettingsParams, SettingsResult, SettingsStep, method};
+use lineside_wire::{FaultCode, MemberRow, NodeId, SettingsResult, SettingsStep};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::rolling::{Rolling, is_well};
+use super::{
+    revision::Push,
+    rolling::{Rolling, is_well},
+};
 use crate::{
     commands::{
         connect::{ConnectArgs, label, not_answered, runtime},
@@ -119,7 +122,7 @@ pub(in crate::commands) async fn push(
     only_checks: bool,
     progress: &mut Progress,
 ) -> Result<Vec<Pushed>, Failure> {
-    let members: Vec<_> = rows.iter().filter(|row| is_meant(row, to)).collect();
+    let mut members: Vec<_> = rows.iter().filter(|row| is_meant(row, to)).collect();
     if members.is_empty() {
         let why = to.map_or("no member is alive".to_owned(), |to| {
             format!("no member that is alive has the label {to}")
@@ -131,26 +134,23 @@ pub(in crate::commands) async fn push(
             "`lineside members` lists the members",
         ));
     }
+    let push = Push::new(client, rows, &members, to, text).await?;
     for row in rows.iter().filter(|row| is_away(row, to)) {
-        let name = label(rows, row);
-        output::note(format_args!(
-            "{name} is away ({}), and gets no settings: push again when it is back",
-            row.state
-        ));
+        let is_fetched =
+            push.is_relayed() && row.member.as_ref().is_none_or(|member| member.settings.is_some());
+        let outcome = if is_fetched {
+            "gets the settings when it is back"
+        } else {
+            "gets no settings: push again when it is back"
+        };
+        output::note(format_args!("{} is away ({}), and {outcome}", label(rows, row), row.state));
     }
-    let checked = ask_all(client, rows, &members, SettingsStep::Check, text).await?;
+    let checked = check_all(&push, rows, &members).await?;
     for row in members.iter().filter(|row| checked.get(&row.node).is_some_and(replaces_all_brokers)) {
         output::note(format_args!(
             "warning: {} runs an earlier release, which stops every [[brokers]] table that is not in this file",
             label(rows, row)
         ));
-    }
-    if !only_checks {
-        let applied = ask_all(client, rows, &members, SettingsStep::Apply, text).await;
-        if let Err(failure) = applied {
-            take_back(client, &members).await;
-            return Err(failure);
-        }
     }
     let pushed = members
         .iter()
@@ -160,25 +160,34 @@ pub(in crate::commands) async fn push(
         let needs_restart =
             |row: &&MemberRow| checked.get(&row.node).is_some_and(|result| !result.later.is_empty());
         let rolling = Rolling::new(members.iter().map(|row| (row.node, needs_restart(row))));
-        roll(client, rows, rolling, progress).await?;
+        // Every push takes the members in the same order, so of two at once the second fails at the first member.
+        members.sort_by_key(|row| (!push.is_relay(row.node), row.node));
+        let work = async {
+            apply_all(&push, rows, &members).await?;
+            roll(&push, rows, rolling, progress).await
+        };
+        push.leased(&members, Box::pin(work)).await?;
     }
     Ok(pushed)
 }
 
 /// Carries out what [`Rolling`] decides.
 async fn roll(
-    client: &Client,
+    push: &Push<'_>,
     rows: &[MemberRow],
     mut rolling: Rolling,
     progress: &mut Progress,
 ) -> Result<(), Failure> {
+    let mut kept = BTreeSet::new();
     let mut unreached = BTreeSet::new();
     while let Some((node, step)) = rolling.next() {
         let Some(row) = rows.iter().find(|row| row.node == node) else { continue };
         let name = label(rows, row);
         if step == SettingsStep::Restart {
-            rolling.came_back(restart(client, row, &name, progress).await);
-        } else if let Err(error) = ask(client, node, step, "").await {
+            let outcome = restart(push, row, &name, progress).await;
+            kept.extend(outcome.is_ok().then_some(node));
+            rolling.came_back(outcome);
+        } else if let Err(error) = push.ask(node, step).await {
             unreached.insert(node);
             if step == SettingsStep::Keep {
                 output::note(format_args!(
@@ -187,8 +196,11 @@ async fn roll(
                     reason(&error)
                 ));
             }
+        } else if step == SettingsStep::Keep {
+            kept.insert(node);
         }
     }
+    push.publish(&kept).await;
     let Some((node, why)) = rolling.failed() else { return Ok(()) };
     let name = rows.iter().find(|row| row.node == *node).map_or_else(|| node.short(), |row| label(rows, row));
     if unreached.contains(node) {
@@ -210,21 +222,22 @@ async fn roll(
 
 /// Has a member start again with the new settings, and keep them if it is well then.
 async fn restart(
-    client: &Client,
+    push: &Push<'_>,
     row: &MemberRow,
     name: &str,
     progress: &mut Progress,
 ) -> Result<(), String> {
+    let client = push.client;
     // As it is now: one that was taken for down since the list was made has another epoch without a restart.
     let list = client.members().await.map_err(|error| error.to_string())?;
     let now = list.members.iter().find(|now| now.node == row.node && now.member.is_some());
     let before = now.unwrap_or(row);
-    ask(client, row.node, SettingsStep::Restart, "").await.map_err(|error| reason(&error))?;
+    push.ask(row.node, SettingsStep::Restart).await.map_err(|error| reason(&error))?;
     progress.stage(format_args!("{name} restarts with the new settings"));
     until_well(client, before).await?;
     let until = Instant::now() + KEEP_WITHIN;
     loop {
-        match ask(client, row.node, SettingsStep::Keep, "").await {
+        match push.ask(row.node, SettingsStep::Keep).await {
             Ok(_) => return Ok(()),
             // It did not start with them, and is well with the old ones.
             Err(error @ AskError::Refused { .. }) => return Err(reason(&error)),
@@ -274,18 +287,16 @@ fn finishes(row: &MemberRow) -> bool {
         && row.member.as_ref().is_some_and(|member| member.draining)
 }
 
-/// Has every member do the same; gives what each says.
-async fn ask_all(
-    client: &Client,
+/// Has every member check the settings, and returns what they would change on each.
+async fn check_all(
+    push: &Push<'_>,
     rows: &[MemberRow],
     members: &[&MemberRow],
-    step: SettingsStep,
-    text: &str,
 ) -> Result<BTreeMap<NodeId, SettingsResult>, Failure> {
     let mut results = BTreeMap::new();
     let mut mistakes = Vec::new();
     for row in members {
-        let result = ask(client, row.node, step, text).await.map_err(|error| not_answered(&error))?;
+        let result = push.ask(row.node, SettingsStep::Check).await.map_err(|error| not_answered(&error))?;
         mistakes.extend(result.mistakes.iter().map(|mistake| format!("{}: {mistake}", label(rows, row))));
         results.insert(row.node, result);
     }
@@ -296,21 +307,33 @@ async fn ask_all(
     Err(Failure::new(Exit::Config, what, mistakes.join("\n"), "mend them, or choose members with --to LABEL"))
 }
 
-async fn take_back(client: &Client, members: &[&MemberRow]) {
-    for row in members {
-        // One that cannot be told has nothing new in force but what needs no restart.
-        drop(ask(client, row.node, SettingsStep::TakeBack, "").await);
+/// Has every member store the settings, or none.
+async fn apply_all(push: &Push<'_>, rows: &[MemberRow], members: &[&MemberRow]) -> Result<(), Failure> {
+    for (index, row) in members.iter().enumerate() {
+        let rejected = |why: &str| {
+            Failure::new(
+                Exit::Failure,
+                format!("nothing was changed: {} rejected the push", label(rows, row)),
+                why,
+                "",
+            )
+        };
+        let failure = match push.ask(row.node, SettingsStep::Apply).await {
+            Ok(result) if result.mistakes.is_empty() => continue,
+            Ok(result) => rejected(&result.mistakes.join("\n")),
+            Err(AskError::Refused { fault, .. }) if fault.code == FaultCode::InvalidRequest => {
+                rejected(&fault.message)
+            }
+            Err(error) => not_answered(&error),
+        };
+        // Only those that were asked: a member of an earlier release would roll back another administrator's push.
+        for row in &members[..=index] {
+            // One that cannot be told rolls back when the lease expires.
+            drop(push.ask(row.node, SettingsStep::TakeBack).await);
+        }
+        return Err(failure);
     }
-}
-
-async fn ask(
-    client: &Client,
-    node: NodeId,
-    step: SettingsStep,
-    text: &str,
-) -> Result<SettingsResult, AskError> {
-    let params = SettingsParams { step, text: text.to_owned() };
-    client.ask_member(node, method::MEMBER_SETTINGS, &params).await
+    Ok(())
 }
 
 /// Whether a member is alive and has this label.

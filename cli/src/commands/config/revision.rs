@@ -1,0 +1,131 @@
+//! One push as a signed revision: its place in the order, its lease on the members, and its publication.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures_util::future::join_all;
+use lineside_client::{AskError, Client, Standing};
+use lineside_wire::{
+    MemberRow, NodeId, RevisionId, SettingsParams, SettingsResult, SettingsRevision, SettingsStep, method,
+};
+use tokio::time::sleep;
+
+use crate::{commands::connect::not_answered, config::next_counter, exit::Failure};
+
+/// Interval at which the lease is renewed. Members drop it after 30 s.
+const RENEW_EVERY: Duration = Duration::from_secs(5);
+
+/// A push in progress.
+pub(super) struct Push<'a> {
+    pub(super) client: &'a Client,
+    text: &'a str,
+    /// `None` without an administrator's certificate: a member's own one only changes that member.
+    revision: Option<SettingsRevision>,
+    /// The members that know revisions. The others run an earlier release.
+    relays: BTreeSet<NodeId>,
+}
+
+impl<'a> Push<'a> {
+    /// Signs the text as the revision after all that the members have, also those that `to` does not select.
+    pub(super) async fn new(
+        client: &'a Client,
+        rows: &[MemberRow],
+        selected: &[&MemberRow],
+        to: Option<&str>,
+        text: &'a str,
+    ) -> Result<Self, Failure> {
+        let identity = client.credentials().identity();
+        let alive: Vec<_> = rows
+            .iter()
+            .filter(|row| row.state.parse().is_ok_and(|state: Standing| state == Standing::Alive))
+            .collect();
+        let list = async |row: &MemberRow| -> Result<Vec<(u64, bool)>, AskError> {
+            let listed: SettingsResult =
+                client.ask_member(row.node, method::MEMBER_SETTINGS, &SettingsParams::LIST).await?;
+            let counter = |revision: &SettingsRevision| {
+                (revision.header.id.counter, identity.trust().verify_revision(revision).is_ok())
+            };
+            Ok(listed.revisions.iter().map(counter).collect())
+        };
+        let (mut relays, mut counters) = (BTreeSet::new(), Vec::new());
+        for (row, listed) in alive.iter().zip(join_all(alive.iter().map(|row| list(row))).await) {
+            match listed {
+                Ok(known) => {
+                    relays.insert(row.node);
+                    counters.extend(known);
+                }
+                // An earlier release does not know the step.
+                Err(AskError::Refused { fault, .. }) if !fault.code.retryable() => {}
+                Err(error) if selected.iter().any(|other| other.node == row.node) => {
+                    return Err(not_answered(&error));
+                }
+                Err(_) => {}
+            }
+        }
+        let id = RevisionId { counter: next_counter(&counters), id: rand::random() };
+        let revision =
+            identity.sign_revision(SettingsRevision::unsigned(id, to.map(str::to_owned), text.to_owned()));
+        Ok(Self { client, text, revision, relays })
+    }
+
+    /// Whether a member knows revisions.
+    pub(super) fn is_relay(&self, node: NodeId) -> bool {
+        self.relays.contains(&node)
+    }
+
+    /// Whether members that are away get this push when they return.
+    pub(super) fn is_relayed(&self) -> bool {
+        self.revision.is_some() && !self.relays.is_empty()
+    }
+
+    /// Has one member carry out a step. Earlier releases ignore the revision.
+    pub(super) async fn ask(&self, node: NodeId, step: SettingsStep) -> Result<SettingsResult, AskError> {
+        let has_text = matches!(step, SettingsStep::Check | SettingsStep::Apply);
+        let text = if has_text { self.text.to_owned() } else { String::new() };
+        let params = SettingsParams {
+            step,
+            text,
+            revision: self.revision.as_ref().map(|revision| revision.header.clone()),
+        };
+        self.client.ask_member(node, method::MEMBER_SETTINGS, &params).await
+    }
+
+    /// Runs `work` while the lease is renewed on these members.
+    pub(super) async fn leased<T>(&self, members: &[&MemberRow], work: impl Future<Output = T>) -> T {
+        let renew = async {
+            loop {
+                sleep(RENEW_EVERY).await;
+                let relays = members.iter().filter(|row| self.is_relay(row.node));
+                // A member that is restarting does not answer, and begins a new lease when it is back.
+                join_all(relays.map(|row| self.ask(row.node, SettingsStep::Renew))).await;
+            }
+        };
+        tokio::select! {
+            done = work => done,
+            never = renew => never,
+        }
+    }
+
+    /// Records which members of earlier releases kept the push. They cannot relay it, or report that they have it.
+    pub(super) async fn publish(&self, kept: &BTreeSet<NodeId>) {
+        let delivered: Vec<_> = kept.difference(&self.relays).copied().collect();
+        let Some(mut revision) = self.revision.clone().filter(|_| !delivered.is_empty()) else { return };
+        revision.header.delivered = delivered;
+        let Some(SettingsRevision { header, text }) =
+            self.client.credentials().identity().sign_revision(revision)
+        else {
+            return;
+        };
+        let params = SettingsParams { step: SettingsStep::Publish, text, revision: Some(header) };
+        // One member is enough: the others fetch it there.
+        for node in &self.relays {
+            if self
+                .client
+                .ask_member::<_, SettingsResult>(*node, method::MEMBER_SETTINGS, &params)
+                .await
+                .is_ok()
+            {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,367 @@
+//! The desired state of pushed settings: an ordered set of signed revisions, and what this member did with each. Pure.
+//!
+//! Members merge their sets by union, so a partition heals without losing a push. A member's settings are the revisions that
+//! select it, merged in their order into what it had. A revision is dropped when later ones replace all that it sets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lineside_wire::{NodeId, RevisionId, SettingsRevision};
+use serde::{Deserialize, Serialize};
+
+use super::merge::{REPLACES_ALL, entries, merge};
+
+/// Most revisions in a log. Pushes stop at half of it, so that two sides of a partition can always be merged.
+pub(crate) const REVISIONS_MAX: usize = 256;
+
+/// Most bytes in a log, which must fit one response of 2 MiB. Pushes stop at half of it, too.
+const LOG_BYTES_MAX: usize = 1 << 20;
+
+/// Largest step by which a revision without a valid signature raises the counter: a node must not be able to exhaust it.
+const UNVERIFIED_STEP_MAX: u64 = 1 << 20;
+
+/// The entry by which a push with `--replace` covers all others.
+const EVERYTHING: &str = "*";
+
+type Labels = BTreeMap<String, String>;
+
+/// Returns the counter for a new push, given the counters that members have and whether each one's signature is valid.
+pub fn next_counter(known: &[(u64, bool)]) -> u64 {
+    let verified =
+        known.iter().filter(|(_, is_valid)| *is_valid).map(|(counter, _)| *counter).max().unwrap_or(0);
+    // Members keep revisions whose administrator was revoked later, and the new one has to come after those.
+    let plausible = |counter: &u64| *counter <= verified.saturating_add(UNVERIFIED_STEP_MAX);
+    known.iter().map(|(counter, _)| *counter).filter(plausible).max().unwrap_or(0).saturating_add(1)
+}
+
+/// The revisions that one member has. The caller verifies signatures before it inserts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct RevisionLog {
+    /// Oldest first.
+    revisions: Vec<SettingsRevision>,
+    applied: BTreeSet<RevisionId>,
+    /// May name revisions that are not in the log yet: a push is only relayed once some member has kept it.
+    rolled_back: BTreeSet<RevisionId>,
+}
+
+/// The next change of a member's pushed settings.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Update {
+    /// The settings after the change.
+    pub(crate) text: String,
+    /// The revisions that it applies; empty if there is nothing to do.
+    pub(crate) applies: Vec<RevisionId>,
+    /// Revisions that are invalid on this machine, with the reason.
+    pub(crate) invalid: Vec<(RevisionId, String)>,
+}
+
+impl RevisionLog {
+    pub(crate) fn revisions(&self) -> &[SettingsRevision] {
+        &self.revisions
+    }
+
+    pub(crate) fn get(&self, id: RevisionId) -> Option<&SettingsRevision> {
+        self.revisions.iter().find(|revision| revision.header.id == id)
+    }
+
+    /// Adds revisions, replacing any of the same id.
+    pub(crate) fn insert(&mut self, new: impl IntoIterator<Item = SettingsRevision>) {
+        let all = self.revisions.drain(..).chain(new).map(|revision| (revision.header.id, revision));
+        self.revisions = compact(all.collect());
+        // Only the merge of three full partitions gets here. Every member drops the same ones.
+        while REVISIONS_MAX < self.revisions.len() || LOG_BYTES_MAX < bytes(&self.revisions) {
+            self.revisions.remove(0);
+        }
+        let ids: BTreeSet<_> = self.revisions.iter().map(|revision| revision.header.id).collect();
+        self.applied.retain(|id| ids.contains(id));
+    }
+
+    /// Whether a revision would add anything: it is neither here nor superseded.
+    pub(crate) fn lacks(&self, revision: &SettingsRevision) -> bool {
+        let id = revision.header.id;
+        self.get(id).is_none() && self.with(revision).iter().any(|kept| kept.header.id == id)
+    }
+
+    /// Checks that a new push comes after all known ones, and fits.
+    pub(crate) fn admit(&self, revision: &SettingsRevision) -> Result<(), String> {
+        if self.revisions.last().is_some_and(|last| revision.header.id.counter <= last.header.id.counter) {
+            return Err("another push has finished in the meantime: push again".to_owned());
+        }
+        let after = self.with(revision);
+        if REVISIONS_MAX / 2 < after.len() || LOG_BYTES_MAX / 2 < bytes(&after) {
+            return Err(
+                "too many pushes are still in effect: push one complete file with --replace".to_owned()
+            );
+        }
+        Ok(())
+    }
+
+    pub(crate) fn is_applied(&self, id: RevisionId) -> bool {
+        self.applied.contains(&id)
+    }
+
+    pub(crate) fn set_applied(&mut self, id: RevisionId) {
+        self.applied.insert(id);
+    }
+
+    /// Records a rollback. The revision is never applied here again.
+    pub(crate) fn set_rolled_back(&mut self, id: RevisionId) {
+        self.rolled_back.insert(id);
+        if REVISIONS_MAX < self.rolled_back.len() {
+            let unknown = self.rolled_back.iter().copied().find(|id| self.get(*id).is_none());
+            self.rolled_back.retain(|id| Some(*id) != unknown);
+        }
+    }
+
+    /// The revisions for this member that it has rolled back.
+    pub(crate) fn rolled_back(&self, labels: &Labels) -> Vec<&SettingsRevision> {
+        self.selecting(labels).filter(|revision| self.rolled_back.contains(&revision.header.id)).collect()
+    }
+
+    /// The revisions for this member that it has yet to apply.
+    pub(crate) fn outstanding(&self, labels: &Labels) -> Vec<RevisionId> {
+        let ids = self.selecting(labels).map(|revision| revision.header.id);
+        ids.filter(|id| !self.applied.contains(id) && !self.rolled_back.contains(id)).collect()
+    }
+
+    /// Plans how to get from the current settings to the desired ones. `check` validates a text on this machine.
+    pub(crate) fn update(
+        &self,
+        current: &str,
+        labels: &Labels,
+        check: impl Fn(&str) -> Result<(), String>,
+    ) -> Update {
+        let outstanding = self.outstanding(labels);
+        let text = self.replay(current, labels, &outstanding);
+        // All at once if possible: that is one restart, and a revision may need a key that only a later one still sets.
+        if outstanding.is_empty() || check(&text).is_ok() {
+            return Update { text, applies: outstanding, invalid: Vec::new() };
+        }
+        let mut update = Update { text: current.to_owned(), ..Update::default() };
+        for id in outstanding {
+            let applies = [&update.applies[..], &[id]].concat();
+            let text = self.replay(current, labels, &applies);
+            match check(&text) {
+                Ok(()) => (update.text, update.applies) = (text, applies),
+                Err(reason) => update.invalid.push((id, reason)),
+            }
+        }
+        update
+    }
+
+    /// The entries in which the current settings differ from the applied revisions: edited by hand, or by an unsigned push.
+    pub(crate) fn drift(&self, current: &str, labels: &Labels) -> BTreeSet<String> {
+        if self.selecting(labels).any(|revision| !self.applied.contains(&revision.header.id)) {
+            // That one is reported itself, and may have superseded the revision that a current value comes from.
+            return BTreeSet::new();
+        }
+        let applied = self.selecting(labels);
+        let desired =
+            entries(&applied.fold(current.to_owned(), |text, revision| merge(&text, &revision.text)));
+        let current = entries(current);
+        let differs = |key: &&String| desired.get(*key) != current.get(*key);
+        desired.keys().chain(current.keys()).filter(differs).cloned().collect()
+    }
+
+    /// The entries of the current settings that no revision for this member sets, so that nobody can relay them.
+    pub(crate) fn unsigned(&self, current: &str, labels: &Labels) -> BTreeSet<String> {
+        let signed: BTreeSet<_> =
+            self.selecting(labels).flat_map(|revision| entries(&revision.text).into_keys()).collect();
+        entries(current).into_keys().filter(|key| !signed.contains(key)).collect()
+    }
+
+    /// Whether the last word on `gateway.keys` is `required`, in a revision that is not in force here.
+    pub(crate) fn misses_required_keys(&self, labels: &Labels) -> bool {
+        let last = self
+            .selecting(labels)
+            .rev()
+            .find_map(|revision| Some((revision.header.id, requires_keys(revision)?)));
+        last.is_some_and(|(id, is_required)| is_required && !self.applied.contains(&id))
+    }
+
+    /// The newest revision that a member of an earlier release should have, and was not given.
+    pub(crate) fn undelivered(&self, node: NodeId, labels: &Labels) -> Option<RevisionId> {
+        let missed = self.selecting(labels).rfind(|revision| !revision.header.delivered.contains(&node));
+        missed.map(|revision| revision.header.id)
+    }
+
+    fn selecting(&self, labels: &Labels) -> impl DoubleEndedIterator<Item = &SettingsRevision> {
+        self.revisions.iter().filter(|revision| revision.selects(labels))
+    }
+
+    /// Merges new revisions into the settings, and the applied ones that follow them, which must still win.
+    fn replay(&self, current: &str, labels: &Labels, new: &[RevisionId]) -> String {
+        self.selecting(labels)
+            .skip_while(|revision| !new.contains(&revision.header.id))
+            .filter(|revision| {
+                new.contains(&revision.header.id) || self.applied.contains(&revision.header.id)
+            })
+            .fold(current.to_owned(), |text, revision| merge(&text, &revision.text))
+    }
+
+    fn with(&self, new: &SettingsRevision) -> Vec<SettingsRevision> {
+        compact(
+            self.revisions
+                .iter()
+                .chain([new])
+                .map(|revision| (revision.header.id, revision.clone()))
+                .collect(),
+        )
+    }
+}
+
+/// Whether a revision sets `gateway.keys` to `required`; `None` if it leaves the key alone.
+pub(crate) fn requires_keys(revision: &SettingsRevision) -> Option<bool> {
+    let keys = entries(&revision.text).remove("gateway.keys");
+    let is_required = keys.map(|keys| keys.as_str() == Some("required"));
+    is_required.or_else(|| revision.text.starts_with(REPLACES_ALL).then_some(false))
+}
+
+/// Drops each revision whose entries are all set again later, for all members or by the same selector.
+fn compact(revisions: BTreeMap<RevisionId, SettingsRevision>) -> Vec<SettingsRevision> {
+    let mut covered = BTreeSet::<(Option<String>, String)>::new();
+    let mut kept = Vec::new();
+    for revision in revisions.into_values().rev() {
+        let to = &revision.header.to;
+        let mut keys: Vec<_> = entries(&revision.text).into_keys().collect();
+        keys.extend(revision.text.starts_with(REPLACES_ALL).then(|| EVERYTHING.to_owned()));
+        let is_covered =
+            |key: &str| [None, to.clone()].into_iter().any(|to| covered.contains(&(to, key.to_owned())));
+        // The newest stays even if it is empty: it carries the counter.
+        if kept.is_empty() || !is_covered(EVERYTHING) && !keys.iter().all(|key| is_covered(key)) {
+            covered.extend(keys.into_iter().map(|key| (to.clone(), key)));
+            kept.push(revision);
+        }
+    }
+    kept.reverse();
+    kept
+}
+
+/// An upper bound of the encoded size.
+fn bytes(revisions: &[SettingsRevision]) -> usize {
+    let size = |SettingsRevision { header, text }: &SettingsRevision| {
+        let certificates: usize = header.certificates.iter().map(|der| der.len()).sum();
+        text.len()
+            + certificates
+            + header.to.as_ref().map_or(0, String::len)
+            + 40 * header.delivered.len()
+            + 256
+    };
+    revisions.iter().map(size).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALL: Option<&str> = None;
+
+    fn revision(counter: u64, to: Option<&str>, text: &str) -> SettingsRevision {
+        SettingsRevision::unsigned(RevisionId { counter, id: 0 }, to.map(str::to_owned), text.to_owned())
+    }
+
+    /// A member on line 4, on which the value 666 is invalid.
+    #[derive(Default)]
+    struct TestMember {
+        log: RevisionLog,
+        text: String,
+    }
+
+    fn labels() -> Labels {
+        [("line".to_owned(), "4".to_owned())].into()
+    }
+
+    impl TestMember {
+        /// Applies a revision, and returns the counters of the invalid ones.
+        fn receive(&mut self, revision: &SettingsRevision) -> Vec<u64> {
+            self.log.insert([revision.clone()]);
+            let check = |text: &str| if text.contains("666") { Err("invalid".to_owned()) } else { Ok(()) };
+            let update = self.log.update(&self.text, &labels(), check);
+            update.applies.iter().for_each(|id| self.log.set_applied(*id));
+            self.text = update.text;
+            update.invalid.iter().map(|(id, _)| id.counter).collect()
+        }
+
+        fn settings(&self) -> String {
+            let entries = entries(&self.text).into_iter().map(|(key, value)| format!("{key}={value}"));
+            entries.collect::<Vec<_>>().join(" ")
+        }
+
+        fn counters(&self) -> Vec<u64> {
+            self.log.revisions.iter().map(|revision| revision.header.id.counter).collect()
+        }
+    }
+
+    #[test]
+    fn every_order_of_arrival_gives_the_same_settings_and_log() {
+        let mut concurrent = revision(3, ALL, "s.b = 4");
+        concurrent.header.id.id = 1;
+        let revisions = [
+            revision(1, ALL, "s.old = 1"),
+            revision(2, ALL, &format!("{REPLACES_ALL}s.a = 2")),
+            revision(3, Some("line=4"), "s.a = 3\ns.b = 3"),
+            concurrent,
+            revision(4, Some("line=5"), "s.a = 5"),
+        ];
+        for mut permutation in 0..120 {
+            let (mut member, mut left) = (TestMember::default(), revisions.to_vec());
+            while !left.is_empty() {
+                let count = left.len();
+                member.receive(&left.remove(permutation % count));
+                permutation /= count;
+            }
+            assert_eq!((member.settings(), member.counters()), ("s.a=3 s.b=4".to_owned(), vec![2, 3, 3, 4]));
+            assert!(member.log.drift(&member.text, &labels()).is_empty());
+            assert!(!member.log.lacks(&revisions[0]), "a superseded revision cannot be replayed");
+        }
+    }
+
+    #[test]
+    fn a_rolled_back_revision_is_reported_until_it_is_superseded_and_never_retried() {
+        let mut member = TestMember::default();
+        let bad = revision(1, ALL, "s.a = 1");
+        member.log.set_rolled_back(bad.header.id);
+        member.receive(&bad);
+        member.receive(&revision(2, ALL, "s.b = 2"));
+        assert_eq!((member.settings().as_str(), member.log.rolled_back(&labels())), ("s.b=2", vec![&bad]));
+        member.receive(&revision(3, ALL, "s.a = 3"));
+        assert!(member.settings() == "s.a=3 s.b=2" && member.log.rolled_back(&labels()).is_empty());
+    }
+
+    #[test]
+    fn an_invalid_revision_blocks_no_other_and_still_requires_keys() {
+        let mut member = TestMember::default();
+        assert_eq!(member.receive(&revision(1, ALL, "s.a = 666\ngateway.keys = 'required'")), [1]);
+        assert_eq!(member.receive(&revision(2, ALL, "s.b = 2")), [1]);
+        assert!(member.settings() == "s.b=2" && member.log.misses_required_keys(&labels()));
+        member.receive(&revision(3, ALL, "gateway.keys = 'optional'"));
+        assert!(!member.log.misses_required_keys(&labels()));
+    }
+
+    #[test]
+    fn settings_of_an_earlier_release_stay_and_edits_are_found() {
+        let mut member = TestMember { text: "s.old = 1".to_owned(), ..TestMember::default() };
+        member.receive(&revision(1, ALL, "s.a = 1"));
+        assert_eq!(member.settings(), "s.a=1 s.old=1");
+        assert_eq!(member.log.unsigned(&member.text, &labels()), ["s.old".to_owned()].into());
+        assert_eq!(member.log.drift("s.old = 2\ns.a = 2", &labels()), ["s.a".to_owned()].into());
+    }
+
+    #[test]
+    fn a_push_is_rejected_when_it_is_outdated_or_the_log_is_full() {
+        let mut log = RevisionLog::default();
+        log.insert((1..=1000).map(|counter| revision(counter, ALL, "s.a = 1")));
+        assert_eq!(log.revisions.len(), 1);
+        assert!(log.admit(&revision(1000, ALL, "s.b = 1")).is_err());
+        log.insert((1001..2000).map(|counter| revision(counter, ALL, &format!("s.k{counter} = 1"))));
+        assert_eq!(log.revisions.len(), REVISIONS_MAX);
+        assert!(log.admit(&revision(2000, ALL, "s.b = 1")).is_err());
+        assert_eq!(log.admit(&revision(2000, ALL, REPLACES_ALL)), Ok(()));
+    }
+
+    #[test]
+    fn an_unsigned_counter_cannot_exhaust_the_order() {
+        assert_eq!(next_counter(&[]), 1);
+        assert_eq!(next_counter(&[(3, true), (5, false), (u64::MAX, false)]), 6);
+    }
+}
