@@ -40,6 +40,10 @@ class Host:
             return
         payload = Payload()
         payload.ParseFromString(message.payload)
+        if kind == "NBIRTH" and all(metric.name != REBIRTH for metric in payload.metrics):
+            # The test's own namesake. The member's data may come on either side of it, and goes on with its numbers.
+            self.heard.append(kind)
+            return
         if kind == "NBIRTH":
             self.next = 0
         # The last will alone is sent surely, and has no number.
