@@ -1,6 +1,8 @@
 //! Where this member differs from the desired state because of a local file, and the command that ends it. Pure.
 
-use lineside_wire::{Diagnostic, ModelCopy, ModelName, NodeId, Severity, VersionState, problem};
+use lineside_wire::{
+    Diagnostic, ModelCopy, ModelName, ModelVersion, NodeId, Severity, VersionState, problem,
+};
 
 use crate::{Conflict, DesiredState, Inventory, KnownModels, LocalFiles, RepositoryFile};
 
@@ -34,7 +36,8 @@ impl Differences<'_> {
         });
         let lost = self.conflicts.iter().filter(|conflict| !conflict.here.by_hand);
         let lost = lost.filter_map(|conflict| self.lost_push(conflict));
-        ignored.chain(self.inventory.names().filter_map(|name| self.deleted(name))).chain(lost).collect()
+        let of_model = |name| self.deleted(name).into_iter().chain(self.undistributed(name));
+        ignored.chain(self.inventory.names().flat_map(of_model)).chain(lost).collect()
     }
 
     /// The files here that differ from the cluster's content of their version.
@@ -42,8 +45,7 @@ impl Differences<'_> {
     pub fn conflict(&self) -> Option<String> {
         let mut by_hand = self.conflicts.iter().filter(|conflict| conflict.here.by_hand);
         let Conflict { here: ModelCopy { name, version, .. }, elsewhere } = by_hand.next()?;
-        let file = self.files.iter().find(|file| file.name == *name && file.version == *version);
-        let path = file.map_or("PATH", |file| &file.path);
+        let path = self.path(name, *version);
         let more = match by_hand.count() {
             0 => String::new(),
             more => format!("; {more} more versions differ (`lineside models copies`)"),
@@ -78,6 +80,34 @@ impl Differences<'_> {
              there: {back}`lineside models rollback {name} --to {version}` copies it back"
         );
         Some(diagnostic(Severity::Problem, name, message))
+    }
+
+    /// A file that serves here only: its version was removed once, and the content that came next is on no running member.
+    ///
+    /// The file does not take that content's place, because a machine that is off may still have it.
+    fn undistributed(&self, name: &ModelName) -> Option<Diagnostic> {
+        let own = self.inventory.own;
+        let here = self.inventory.serving(name).filter(|holding| holding.node == own && holding.copy.by_hand);
+        let ModelCopy { version, .. } = here.map(|holding| holding.copy).find(|copy| {
+            let is_other = self.desired.entry(name, copy.version).is_some_and(|entry| {
+                entry.state == VersionState::Active
+                    && entry.cleared > 0
+                    && entry.source != own
+                    && entry.manifest.is_some_and(|desired| desired != copy.manifest)
+            });
+            is_other && self.conflicts.iter().all(|conflict| conflict.here != **copy)
+        })?;
+        let message = format!(
+            "{name} version {version} serves only here: the cluster expects another file under that version, which no \
+             running member has. `lineside models push {}` makes this one the next version everywhere",
+            self.path(name, *version)
+        );
+        Some(diagnostic(Severity::Problem, name, message))
+    }
+
+    fn path(&self, name: &ModelName, version: ModelVersion) -> &str {
+        let file = self.files.iter().find(|file| file.name == *name && file.version == version);
+        file.map_or("PATH", |file| &file.path)
     }
 
     /// A push to this member that lost against another one with the same number, until the model changes again.

@@ -372,6 +372,27 @@ impl TestCluster {
         assert_eq!(all(self), [None].into(), "after a removal that one machine missed");
     }
 
+    /// A model with `copies = N` ends up on that many machines, whoever was off or cut off meanwhile.
+    fn check_placement(&mut self) {
+        let (node, name) = (self.any().0, "rivet".parse().unwrap());
+        let wanted = self.rng.random_range(1..4);
+        self.push(node, &name);
+        self.node(node).replicas.last_mut().unwrap().copies = wanted;
+        for _ in 0..3 {
+            self.turn(false);
+            let (off, _) = self.any();
+            self.node(off).is_off ^= true;
+            self.nodes.values_mut().for_each(|node| node.side = self.rng.random());
+        }
+        self.heal();
+        let serving = self.nodes.values().filter(|node| node.response(&name).is_some()).count();
+        assert_eq!(
+            serving,
+            self.nodes.len().min(wanted.into()),
+            "replicas of a model that asks for {wanted}"
+        );
+    }
+
     fn run(&mut self) {
         for _ in 0..EVENTS {
             self.event();
@@ -384,6 +405,7 @@ impl TestCluster {
             self.check(&name.parse().unwrap());
         }
         self.check_commands();
+        self.check_placement();
     }
 
     fn report(&self) -> String {
@@ -412,6 +434,11 @@ impl TestCluster {
         let lines = self.log.iter().cloned().chain(nodes).chain(desired);
         lines.collect::<Vec<_>>().join("\n")
     }
+}
+
+#[test]
+fn file_whose_version_expects_a_lost_content_is_reported() {
+    [3054, 4526].into_iter().for_each(|seed| TestCluster::new(seed).run());
 }
 
 #[test]
