@@ -1,22 +1,22 @@
-//! The console blocks of a document, and the answers below them.
+//! Parses a page's console blocks and the expected output below them.
 
 use serde_json::Value;
 
-/// Stands for what differs from run to run, in a text of an answer.
+/// Wildcard in an expected output.
 const ANY: char = '…';
 
 /// One console block.
 pub(crate) struct Block {
     /// Its commands; a line that is indented continues the one before.
     pub(crate) commands: Vec<String>,
-    /// What the last of them gives, where the document shows it in the block right below.
-    pub(crate) answer: Option<Shown>,
+    /// Expected output of the last command, from the block directly below.
+    pub(crate) output: Option<Shown>,
 }
 
-/// What a document shows of an answer.
+/// An expected output.
 #[derive(Debug)]
 pub(crate) enum Shown {
-    /// Parts of a JSON document: members that are not shown may be there.
+    /// Part of a JSON document: the output may have further fields.
     Json(Value),
     /// Lines that are somewhere in the output, in this order.
     Lines(Vec<String>),
@@ -31,12 +31,12 @@ pub(crate) fn blocks(document: &str) -> Vec<Block> {
         let fenced = |fence: &str| {
             Some(behind.strip_prefix('\n')?.strip_prefix(fence)?.split_once("```").expect("a block ends").0)
         };
-        let answer = fenced("```json\n")
+        let output = fenced("```json\n")
             .map(|json| {
                 Shown::Json(serde_json::from_str(json).unwrap_or_else(|error| panic!("{json}: {error}")))
             })
             .or_else(|| Some(Shown::Lines(fenced("```text\n")?.lines().map(str::to_owned).collect())));
-        blocks.push(Block { commands: commands(block), answer });
+        blocks.push(Block { commands: commands(block), output });
         rest = behind;
     }
     blocks
@@ -59,16 +59,16 @@ fn commands(block: &str) -> Vec<String> {
 }
 
 impl Shown {
-    /// Whether an output is what is shown.
+    /// Checks the actual output.
     ///
     /// # Errors
-    /// Says what is missing.
+    /// Describes the first mismatch.
     pub(crate) fn is_in(&self, output: &str) -> Result<(), String> {
         match self {
             Self::Json(shown) => {
                 let said: Value =
                     serde_json::from_str(output).map_err(|error| format!("it is no JSON: {error}"))?;
-                part(shown, &said, "the answer")
+                part(shown, &said, "the output")
             }
             Self::Lines(lines) => {
                 let mut said = output.lines();
@@ -103,7 +103,7 @@ fn part(shown: &Value, said: &Value, place: &str) -> Result<(), String> {
     }
 }
 
-/// Whether two texts are the same but for what the first leaves out.
+/// Whether `said` matches `shown`, which may contain wildcards.
 fn alike(shown: &str, said: &str) -> bool {
     let mut parts = shown.split(ANY);
     let first = parts.next().unwrap_or_default();
@@ -121,7 +121,7 @@ fn alike(shown: &str, said: &str) -> bool {
 }
 
 #[test]
-fn what_is_left_out_may_be_anything_and_nothing_else() {
+fn only_wildcards_match_arbitrary_text() {
     assert!(alike("HTTP/1.1 200 OK", "HTTP/1.1 200 OK") && !alike("HTTP/1.1 200", "HTTP/1.1 200 OK"));
     assert!(alike("node …: done", "node press: done") && !alike("node …: done", "node press: failed"));
     assert!(alike("x-request-id: …", "x-request-id: 7"));

@@ -1,99 +1,120 @@
-//! The documents, held against what is built: their commands are run, their names looked for in the code.
+//! Checks the documentation against the product: examples run, links resolve, and quoted names exist in the code.
 
 mod blocks;
+mod links;
 mod names;
-mod newcomer;
+mod pages;
+mod shell;
 
-use std::{fs, path::Path};
+use blocks::{Block, Shown, blocks};
+use pages::Page;
+use shell::Shell;
 
-use blocks::{Block, blocks};
-use newcomer::Newcomer;
+/// Pages that start from an empty home directory. All others assume [`QUICKSTART`].
+const ENTRY_PAGES: [&str; 2] = ["README.md", "docs/start/quickstart.md"];
 
-const README: &str = include_str!("../../../README.md");
-const HTTP_API: &str = include_str!("../../../docs/http-api.md");
-const MODELS: &str = include_str!("../../../docs/models.md");
+/// The commands of the quickstart that the other pages assume.
+const QUICKSTART: [&str; 2] =
+    ["cp -r models/repository ~/lineside-models", "lineside up --models ~/lineside-models"];
 
-/// A test of all tests cannot run all tests: continuous integration runs this line itself.
-const RUN_ELSEWHERE: &str = "cargo test --workspace";
+/// A test cannot run the test suite, so continuous integration runs this command itself.
+const RUN_ALL_TESTS: &str = "cargo test --workspace";
 
-/// What must be in the output, for the commands whose output README speaks of.
-const SAYS: [(&str, &str); 14] = [
-    ("cargo run --release -- demo", "lost"),
-    ("lineside runtime install", "libonnxruntime"),
-    ("lineside token create", "lineside up --join ls1."),
-    ("lineside models check", "READY"),
-    ("lineside models vibration", "gives: score"),
-    ("lineside members", "weld"),
-    ("lineside models --data-dir", "surface-defects"),
-    ("lineside status", "is well"),
-    ("curl -s -F image=@", "\"verdict\":\"NOK\""),
-    ("lineside keys create", "lsk_"),
-    ("curl -s http://localhost:8080/v2/models/add/infer", "\"data\":[4.0,6.0]"),
-    ("curl -s http://localhost:8080/rpc", "\"vibration-anomaly\""),
-    ("lineside infer add", "[4.0, 6.0]"),
-    ("curl -s http://localhost:8080/v2/models/vibration", "\"features\""),
-];
+/// The binary under test is already on the shell's path.
+const INSTALL: &str = "cargo install --path cli --locked";
+
+const COLUMNS_MAX: usize = 120;
 
 #[test]
-fn every_console_block_of_readme_does_what_it_says() {
-    let commands: Vec<_> = blocks(README).into_iter().flat_map(|block| block.commands).collect();
-    assert!(10 < commands.len(), "README has console blocks");
-    for (begins, _) in SAYS {
-        assert!(commands.iter().any(|command| command.starts_with(begins)), "README no longer has: {begins}");
+fn readme_examples_run() {
+    run_examples("README.md", 2);
+}
+
+#[test]
+fn start_examples_run() {
+    run_examples("docs/start/", 6);
+}
+
+#[test]
+fn guide_examples_run() {
+    run_examples("docs/guides/", 10);
+}
+
+#[test]
+fn operations_examples_run() {
+    run_examples("docs/operations/", 6);
+}
+
+#[test]
+fn reference_examples_run() {
+    run_examples("docs/reference/", 6);
+}
+
+#[test]
+fn internals_examples_run() {
+    run_examples("docs/internals/", 0);
+}
+
+/// Runs the pages whose path starts with `prefix`. `outputs_min` catches a parser that finds nothing to compare.
+fn run_examples(prefix: &str, outputs_min: usize) {
+    let pages = pages::markdown();
+    let outputs: usize = pages.iter().filter(|page| page.path.starts_with(prefix)).map(run_page).sum();
+    assert!(outputs_min <= outputs, "{prefix}: only {outputs} outputs were compared");
+}
+
+/// Runs a page's console blocks in a fresh home directory, and returns the number of outputs compared.
+fn run_page(page: &Page) -> usize {
+    let blocks = blocks(&page.text);
+    if blocks.is_empty() {
+        return 0;
     }
-    let mut newcomer = Newcomer::new();
-    for command in commands.iter().filter(|command| *command != RUN_ELSEWHERE) {
-        let wanted =
-            SAYS.iter().find(|(begins, _)| command.starts_with(begins)).map_or("", |(_, wanted)| *wanted);
-        newcomer.types(command, |said| {
-            if said.contains(wanted) { Ok(()) } else { Err(format!("{wanted:?} was expected in its output")) }
-        });
+    let mut shell = Shell::new(&page.path);
+    if !ENTRY_PAGES.contains(&page.path.as_str()) {
+        for command in QUICKSTART {
+            shell.run(command, None);
+        }
+        shell.run("lineside status", Some(&Shown::Lines(vec!["models   5 of 5 ready".to_owned()])));
     }
-}
-
-#[test]
-fn every_console_block_about_http_gives_the_answer_below_it() {
-    gives_the_answers_below_its_blocks(HTTP_API, 11);
-}
-
-#[test]
-fn every_console_block_about_models_gives_the_answer_below_it() {
-    gives_the_answers_below_its_blocks(MODELS, 4);
-}
-
-fn gives_the_answers_below_its_blocks(document: &str, answers_min: usize) {
-    let blocks = blocks(document);
-    let answers = blocks.iter().filter(|block| block.answer.is_some()).count();
-    assert!(answers_min <= answers, "{answers} blocks with answers");
-    let mut newcomer = Newcomer::new();
-    for Block { commands, answer } in blocks {
-        let (last, before) = commands.split_last().expect("a block has a command");
-        before.iter().for_each(|command| newcomer.types(command, |_| Ok(())));
-        newcomer.types(last, |said| answer.as_ref().map_or(Ok(()), |answer| answer.is_in(said)));
-    }
-}
-
-#[test]
-fn documents_fit_a_window_of_120_columns() {
-    let docs = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs"));
-    let mut files: Vec<_> = fs::read_dir(docs).expect("docs").flatten().map(|entry| entry.path()).collect();
-    files.retain(|file| file.extension().is_some_and(|ending| ending == "md"));
-    files.extend(["README.md", "CHANGELOG.md"].map(|name| docs.join("..").join(name)));
-    // The specification has long fields in tables and examples.
-    for file in files.iter().filter(|file| !file.ends_with("PROTOCOL.md")) {
-        let text = fs::read_to_string(file).expect("a document");
-        // A row of a table is one line, however long its fields are.
-        for (number, line) in text.lines().enumerate().filter(|(_, line)| !line.starts_with('|')) {
-            let wide = line.chars().count();
-            assert!(wide <= 120, "{}:{}: {wide} columns", file.display(), number + 1);
+    for Block { commands, output } in &blocks {
+        for (index, command) in commands.iter().enumerate() {
+            if command != RUN_ALL_TESTS && command != INSTALL {
+                shell.run(command, output.as_ref().filter(|_| index + 1 == commands.len()));
+            }
         }
     }
+    blocks.iter().filter(|block| block.output.is_some()).count()
+}
+
+fn commands_of(path: &str) -> Vec<String> {
+    blocks(&pages::read(path)).into_iter().flat_map(|block| block.commands).collect()
 }
 
 #[test]
-fn the_line_that_cannot_run_here_is_run_by_continuous_integration() {
-    let commands: Vec<_> = blocks(README).into_iter().flat_map(|block| block.commands).collect();
-    assert!(commands.iter().any(|command| command == RUN_ELSEWHERE));
-    let recipes = include_str!("../../../justfile");
-    assert!(recipes.lines().any(|line| line.trim() == RUN_ELSEWHERE), "`just test` runs it");
+fn quickstart_has_the_setup_that_other_pages_assume() {
+    let commands = commands_of("docs/start/quickstart.md");
+    for assumed in QUICKSTART {
+        assert!(commands.iter().any(|command| command == assumed), "the quickstart lacks: {assumed}");
+    }
+}
+
+#[test]
+fn continuous_integration_runs_the_readme_test_command() {
+    assert!(commands_of("README.md").iter().any(|command| command == RUN_ALL_TESTS));
+    assert!(pages::read("justfile").lines().any(|line| line.trim() == RUN_ALL_TESTS), "`just test` runs it");
+}
+
+#[test]
+fn lines_fit_120_columns() {
+    for Page { path, text } in pages::markdown() {
+        // The protocol specification has long hex examples.
+        let is_manual = path.starts_with("docs/") && path != "docs/PROTOCOL.md";
+        if !(is_manual || path == "README.md" || path == "CHANGELOG.md") {
+            continue;
+        }
+        // A table row cannot be wrapped.
+        for (index, line) in text.lines().enumerate().filter(|(_, line)| !line.starts_with('|')) {
+            let columns = line.chars().count();
+            assert!(columns <= COLUMNS_MAX, "{path}:{}: {columns} columns", index + 1);
+        }
+    }
 }

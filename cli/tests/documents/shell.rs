@@ -1,7 +1,7 @@
-//! A newcomer at the shell, who types what a document says.
+//! Runs a page's commands as a user would, in a temporary home directory.
 //!
-//! Changed on the way are only the ports and addresses (free ones, loopback), so that the test disturbs nothing on this
-//! machine, and `cargo run --release --`, which stands for the binary that is tested.
+//! To leave this machine undisturbed, members use free loopback ports, no mDNS and a temporary data directory.
+//! `cargo run --release --` stands for the binary under test.
 
 use std::{
     collections::BTreeMap,
@@ -13,22 +13,29 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Longest wait for a command to say what it should: a member comes up and finds the others meanwhile.
-const PATIENCE: Duration = Duration::from_secs(30);
+use crate::{blocks::Shown, pages};
 
-/// A newcomer at the shell.
-pub(crate) struct Newcomer {
+/// Longest wait for a command's expected output, while members start and load models.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Replaces the default data directory, which for root is outside the home directory.
+const DATA_DIR: &str = "data";
+
+/// One user's terminals.
+pub(crate) struct Shell {
+    /// Path of the page, for failure messages.
+    page: String,
     home: tempfile::TempDir,
-    /// What README writes, and what is run for it.
-    instead: Vec<(String, String)>,
-    /// Members that run in the foreground of other terminals, by data directory.
+    /// Text in a command, and its replacement.
+    replacements: Vec<(String, String)>,
+    /// Members that run in other terminals, by data directory.
     members: BTreeMap<PathBuf, Child>,
     environment: Vec<(&'static str, String)>,
 }
 
-impl Newcomer {
-    pub(crate) fn new() -> Self {
-        // As README's first command does, which the documents take for granted.
+impl Shell {
+    pub(crate) fn new(page: &str) -> Self {
+        // The quickstart installs the runtime, and the other pages assume it.
         lineside_node::runtime::ensure(None, &mut |_| {}).expect("ONNX Runtime can be installed");
         let home = tempfile::tempdir().expect("a home");
         let udp = || {
@@ -44,7 +51,7 @@ impl Newcomer {
         let udp_2 = udp();
         let http_1 = tcp();
         let http_2 = tcp();
-        let instead = [
+        let replacements = [
             ("cargo run --release -- demo", "lineside demo --exit --seconds 3".to_owned()),
             ("0.0.0.0:7444", format!("127.0.0.1:{udp_2}")),
             ("0.0.0.0:8081", format!("127.0.0.1:{http_2}")),
@@ -53,14 +60,20 @@ impl Newcomer {
         let environment = vec![
             ("LINESIDE__MEMBER__LISTEN", format!("127.0.0.1:{udp_1}")),
             ("LINESIDE__GATEWAY__HTTP", format!("127.0.0.1:{http_1}")),
+            ("LINESIDE__MEMBER__MDNS", "false".to_owned()),
+            // Jobs must be accepted however full the disk of the build machine is.
+            ("LINESIDE__JOBS__DISK_FREE_PERCENT", "0".to_owned()),
+            ("LINESIDE__MEMBER__DATA_DIR", home.path().join(DATA_DIR).display().to_string()),
         ];
-        let instead = instead.map(|(written, run)| (written.to_owned(), run)).into();
-        Self { home, instead, members: BTreeMap::new(), environment }
+        let replacements = replacements.map(|(written, run)| (written.to_owned(), run)).into();
+        Self { page: page.to_owned(), home, replacements, members: BTreeMap::new(), environment }
     }
 
-    fn shell(&self, command: &str) -> Command {
-        let mut command =
-            self.instead.iter().fold(command.to_owned(), |text, (written, run)| text.replace(written, run));
+    fn bash(&self, command: &str) -> Command {
+        let mut command = self
+            .replacements
+            .iter()
+            .fold(command.to_owned(), |text, (written, run)| text.replace(written, run));
         if starts_a_member(&command) {
             // Replaces the shell, so that whoever kills the shell kills the member.
             command = format!("exec {command} --exit-with-parent");
@@ -71,61 +84,58 @@ impl Newcomer {
             .or_else(|_| std::env::var("HOME").map(|home| format!("{home}/.cache/lineside")))
             .unwrap_or_else(|_| "/var/cache/lineside".to_owned());
         let mut shell = Command::new("bash");
-        shell
-            .args(["-euo", "pipefail", "-c", &command])
-            .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+        shell.args(["-euo", "pipefail", "-c", &command]).current_dir(pages::root());
         shell.env("PATH", path).env("HOME", self.home.path()).env("LINESIDE_CACHE", cache);
         shell.envs(self.environment.iter().map(|(name, value)| (name, value)));
         shell
     }
 
-    /// Types a command, again and again until `wanted` is pleased with what it says. A member that is started runs on.
-    pub(crate) fn types(&mut self, command: &str, wanted: impl Fn(&str) -> Result<(), String>) {
+    /// Runs a command until it succeeds with the expected output. A command that starts a member keeps running.
+    pub(crate) fn run(&mut self, command: &str, expected: Option<&Shown>) {
         if starts_a_member(command) {
-            return self.starts(command);
+            return self.start_member(command);
         }
         let begin = now();
         loop {
-            let Output { status, stdout, stderr } = self.shell(command).output().expect("bash is there");
+            let Output { status, stdout, stderr } = self.bash(command).output().expect("bash is there");
             let stdout = String::from_utf8_lossy(&stdout);
-            let missing = match (status.success(), wanted(&stdout)) {
-                (true, Ok(())) => return,
-                (_, outcome) => outcome.err().unwrap_or_default(),
-            };
-            // A member that was just started may still load its models or look for the others.
+            let mismatch = expected.and_then(|expected| expected.is_in(&stdout).err());
+            if status.success() && mismatch.is_none() {
+                return;
+            }
+            // A member may still be loading a model or discovering the others.
             assert!(
-                begin.elapsed() < PATIENCE,
-                "$ {command}\n{stdout}{}\n({status}; {missing})",
-                String::from_utf8_lossy(&stderr)
+                begin.elapsed() < TIMEOUT,
+                "{}: $ {command}\n{stdout}{}\n({status}; {})",
+                self.page,
+                String::from_utf8_lossy(&stderr),
+                mismatch.unwrap_or_default()
             );
             sleep(Duration::from_millis(200));
         }
     }
 
-    fn starts(&mut self, command: &str) {
-        // The last one: the one before may be that of the machine that makes the token.
+    fn start_member(&mut self, command: &str) {
         let directory =
-            command.rsplit_once("--data-dir ").and_then(|(_, rest)| rest.split_whitespace().next());
-        let directory =
-            directory.and_then(|path| path.strip_prefix("~/")).expect("README names --data-dir ~/...");
-        let data = self.home.path().join(directory);
+            command.split_once("--data-dir ~/").and_then(|(_, rest)| rest.split_whitespace().next());
+        let data = self.home.path().join(directory.unwrap_or(DATA_DIR));
         if let Some(running) = self.members.remove(&data) {
-            end(running); // The newcomer pressed ctrl-C before starting it again.
+            end(running); // The user presses Ctrl-C before restarting it.
         }
         let log = self.home.path().join("log");
         let errors = fs::File::create(&log).expect("a file");
-        let child = self.shell(command).stdin(Stdio::piped()).stderr(errors).spawn().expect("bash is there");
+        let child = self.bash(command).stdin(Stdio::piped()).stderr(errors).spawn().expect("bash is there");
         self.members.insert(data.clone(), child);
         let begin = now();
         while !data.join("run/address").exists() {
             let text = || fs::read_to_string(&log).unwrap_or_default();
-            assert!(begin.elapsed() < PATIENCE, "$ {command}\n{}", text());
+            assert!(begin.elapsed() < TIMEOUT, "{}: $ {command}\n{}", self.page, text());
             sleep(Duration::from_millis(20));
         }
     }
 }
 
-/// `lineside up …`, written out or as the line that a token's maker prints.
+/// Whether the command is `lineside up` or a join command.
 fn starts_a_member(command: &str) -> bool {
     ["lineside up", "$(lineside token create"].iter().any(|begins| command.starts_with(begins))
 }
@@ -135,14 +145,14 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// Ends a member as ctrl-C does, but by the end of its stdin.
+/// Stops a member gracefully by closing its stdin.
 fn end(mut member: Child) {
     drop(member.stdin.take());
     let status = member.wait().expect("a child");
     assert!(status.success(), "the member ended with {status}");
 }
 
-impl Drop for Newcomer {
+impl Drop for Shell {
     fn drop(&mut self) {
         for child in self.members.values_mut() {
             drop(child.stdin.take());
