@@ -110,7 +110,7 @@ sample-models:
     python3 -B models/make.py
     python3 -B models/make.py --check
 
-# Measurements against peers, as ratios: table (all targets in one go), rpc, gateway, forms, engine, generate, jobs, copies, failover, json or start; see docs/performance.md.
+# Measurements against peers, as ratios: table (all targets in one go), rpc, gateway, forms, engine, generate, jobs, copies, failover, json or start; see docs/reference/benchmarks.md.
 bench what="table" *args="":
     cargo build --profile dist -p lineside -p lineside-bench
     {{ if what == "generate" { "bench/peers/generate" } else { "target/dist/lineside-bench " + what } }} {{args}}

@@ -1,4 +1,4 @@
-# Alerts for Prometheus: name this file under `rule_files`. docs/operations.md says what each means.
+# Alerts for Prometheus: name this file under `rule_files`. docs/operations/monitoring.md says what each means.
 groups:
   - name: lineside
     rules:

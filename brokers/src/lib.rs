@@ -25,7 +25,7 @@
 //! 2. A [`Kind`], and its arm in `keeper`. Settings of its own are fields of [`BrokerConfig`], and rows of
 //!    `member/src/config/brokers.rs`.
 //! 3. A story in `tests/brokers` with the real server, which is killed half way, and another client library than ours.
-//! 4. A section in `docs/brokers.md` with an example that can be copied.
+//! 4. A section in `docs/guides/other-brokers.md` with an example that can be copied.
 //!
 //! This crate knows no HTTP connection and no model: a job is a stored request for one of the gateway's routes.
 

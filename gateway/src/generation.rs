@@ -64,7 +64,7 @@ pub(crate) fn find<'a>(
         (Some(name), _) => name,
         (None, [only]) => only,
         (None, []) => {
-            let text = "no node serves a language model: docs/generate.md tells how to get one";
+            let text = "no node serves a language model: docs/guides/language-models.md tells how to get one";
             return Err(Fault::new(FaultCode::ModelNotFound, text));
         }
         (None, several) => {

@@ -91,7 +91,7 @@ impl Changes {
             Err(error) => {
                 let remedy = match error.kind {
                     ErrorKind::MaxFilesWatch => "raise fs.inotify.max_user_watches with sysctl",
-                    _ => "set node.control = \"poll\", or see docs/operations.md",
+                    _ => "set node.control = \"poll\", or see docs/guides/model-loading.md",
                 };
                 let every = POLL_INSTEAD;
                 warn!(%error, remedy, ?every, "the model repository cannot be watched: it is looked at instead");

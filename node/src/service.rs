@@ -253,7 +253,7 @@ impl NodeState {
         let model = self.loaded_models.find(&params.model, params.version)?;
         if model.generator.is_some() {
             let text = format!(
-                "{} is a language model and takes no tensors: send it a prompt (docs/generate.md)",
+                "{} is a language model and takes no tensors: send it a prompt (docs/guides/language-models.md)",
                 params.model
             );
             return Err(Fault::new(FaultCode::InvalidParams, text));

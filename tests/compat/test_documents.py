@@ -1,4 +1,4 @@
-"""What is shown to people works: the Python blocks of docs/http-api.md, and the bodies that /docs begins with."""
+"""What is shown to people works: the Python blocks of the manual, and the bodies that /docs begins with."""
 
 import contextlib
 import io
@@ -9,7 +9,8 @@ import urllib.request
 import pytest
 from floor import ROOT
 
-DOCUMENT = (ROOT / "docs/http-api.md").read_text()
+PAGES = ["guides/clients.md", "guides/embeddings.md", "reference/grpc.md", "reference/json-rpc.md"]
+DOCUMENT = "\n".join((ROOT / "docs" / page).read_text() for page in PAGES)
 BLOCKS = re.findall(r"```python\n(.*?)```\n(?:\n```text\n(.*?)```)?", DOCUMENT, re.DOTALL)
 
 

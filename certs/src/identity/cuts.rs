@@ -82,7 +82,7 @@ fn a_trust_list_that_is_cut_off_anywhere_is_the_old_one_or_the_new_one() {
     assert!(8 < cuts, "only {cuts}");
 }
 
-/// What docs/operations.md says of each file, row by row.
+/// What docs/reference/data-directory.md says of each file, row by row.
 #[test]
 fn a_file_that_is_missing_cut_short_or_garbage_is_named_and_never_replaced() {
     for name in [KEY, CERTIFICATE, AUTHORITY] {

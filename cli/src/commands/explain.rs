@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn every_code_of_the_documentation_is_explained_with_its_status() {
-        let document = include_str!("../../../docs/http-api.md");
+        let document = include_str!("../../../docs/reference/errors.md");
         let errors = document.split("\n## Errors\n").nth(1).unwrap().split("\n## ").next().unwrap();
         let mut told = BTreeSet::new();
         for line in errors.lines().filter(|line| line.starts_with("| ")) {

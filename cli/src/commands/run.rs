@@ -173,7 +173,7 @@ async fn only_model(client: &Client) -> Result<String, Failure> {
             Exit::Failure,
             "the cluster has no language model",
             "no node serves one",
-            "docs/generate.md tells how to get one",
+            "docs/guides/language-models.md tells how to get one",
         )),
         several => Err(Failure::new(
             Exit::Usage,

@@ -26,7 +26,7 @@ pub(super) async fn show(cluster: &LocalCluster, progress: &mut Progress) {
     let folder = Path::new(FOLDER);
     // The last file that is written.
     if !folder.join("model.onnx").is_file() {
-        progress.stage("language models answer, too: docs/generate.md tells how to get one");
+        progress.stage("language models answer, too: docs/guides/language-models.md tells how to get one");
         return;
     }
     if let Err(reason) = answer(cluster, folder, progress).await {

@@ -107,7 +107,7 @@ impl Mistake {
                 "remove it; `lineside config show --default` lists every key".to_owned()
             }
             Self::NotAllowed { key, .. } => {
-                format!("change the value; docs/configuration.md says what {key} does")
+                format!("change the value; docs/reference/settings.md says what {key} does")
             }
             Self::Conflict { remedy, .. } => (*remedy).to_owned(),
         }

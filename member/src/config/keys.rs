@@ -306,7 +306,7 @@ one by one; whoever is listed here can pass itself off as any address."
         if |origins: &Vec<String>| is_origins(origins);
     "Hosts whose web pages may ask this gateway to work, beside pages of the gateway itself at an
 address, a local name or with HTTPS. Only browsers are asked. Without it, no page that somebody here
-has open can use the line; see docs/security.md."
+has open can use the line; see docs/operations/https.md."
     gateway.compression: live "true or false";
     "Whether answers are compressed for clients that offer to take them so. Costs CPU; tensors hardly
 get smaller."
@@ -322,7 +322,7 @@ API key that names requests.get see them on the page of this gateway."
     gateway.traces: live "the address of a collector without a password, for example \"http://127.0.0.1:4318\", or \"none\""
         as OrNone, if |collector: &Option<String>| collector.as_deref().is_none_or(is_collector);
     "Where traces go: a collector that takes OTLP over HTTP. Each request that is traced is told hop by
-hop; see docs/operations.md."
+hop; see docs/operations/monitoring.md."
     gateway.shards: "a whole number from 1 to 64, or \"auto\"", if |shards| shards.is_none_or(|n| n.get() <= 64);
     "Threads that serve HTTP, each with its own connections to the nodes. \"auto\" is one per core for
 `lineside gateway` and 1 for `lineside up`, whose cores belong to the models."

@@ -271,7 +271,7 @@ fn every_other_sample_loads() {
 
 #[test]
 fn the_documentation_has_every_key_with_its_default_and_no_other() {
-    let document = in_repository("docs/configuration.md");
+    let document = in_repository("docs/reference/settings.md");
     let row = |line: &str| {
         let (key, rest) = line.strip_prefix("- `")?.split_once("` = `")?;
         let (default, _) = rest.split_once("`: ")?;

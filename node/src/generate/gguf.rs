@@ -68,10 +68,10 @@ pub(crate) enum GgufError {
     )]
     CutOff { bytes: u64, needed: u64 },
     /// A kind of model whose answers were not compared with those of llama.cpp.
-    #[error("files of the family {0} are not supported; a folder of ONNX is: docs/generate.md")]
+    #[error("files of the family {0} are not supported; a folder of ONNX is: docs/guides/language-models.md")]
     Family(String),
     /// Something else that is not served.
-    #[error("{0}; a folder of ONNX may be: docs/generate.md")]
+    #[error("{0}; a folder of ONNX may be: docs/guides/language-models.md")]
     Unsupported(String),
     /// The graph has no room on the disk.
     #[error(

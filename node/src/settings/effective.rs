@@ -1,7 +1,7 @@
 //! Settings written back as TOML: what a model is run with, and the sample file.
 //!
 //! A key is one [`Row`]: its value where it has one, the words for what holds where it has none, and what it means. The
-//! sample, what `lineside models check` prints and the tables of docs/models.md come from the same rows, and the
+//! sample, what `lineside models check` prints and docs/reference/model-toml.md come from the same rows, and the
 //! structs are taken apart field by field, so that a new key without a row does not compile.
 
 mod serving;
@@ -103,7 +103,7 @@ const HEAD: &str = "\
 # Settings of a model: <models>/NAME/model.toml for all versions of a model, <models>/NAME.toml beside NAME.onnx.
 # Everything here is optional. A value that is shown is the default; a line that begins with #key = has an example, and
 # its text says what holds without it. Times are written 250us, 5ms, 1.5s, 2m, 1h. Unknown keys are refused.
-# `lineside models check DIR` finds mistakes and shows what each model is run with; docs/models.md says what it costs.
+# `lineside models check DIR` finds mistakes and shows what each model is run with; see docs/guides/tuning.md.
 ";
 
 /// The sample file: every key with its default and what it means.

@@ -200,7 +200,7 @@ impl ExpectedOutput {
 }
 
 const UNDERSTOOD: &str =
-    "[1, 4 + labels, n], [1, n, 5 + labels] and [1, n, 6] are understood (docs/models.md, `boxes`)";
+    "[1, 4 + labels, n], [1, n, 5 + labels] and [1, n, 6] are understood (docs/guides/images.md, `boxes`)";
 
 #[cfg(test)]
 mod tests {

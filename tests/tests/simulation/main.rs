@@ -2,7 +2,7 @@
 //!
 //! Real are gossip, ladder and view (`lineside_discovery::simulation`), roster, balancer, budget, failover and the pool
 //! with its stalls and hedges. A model are the network, the connections and the nodes. One seed is one cluster, its load
-//! and its troubles; the same seed gives the same run to the last packet. See "The simulation" in docs/reliability.md.
+//! and its troubles; the same seed gives the same run to the last packet. See docs/internals/testing.md.
 //!
 //! ```text
 //! LINESIDE_SIM_SEED=7 cargo test -p lineside-tests --test simulation one_seed -- --nocapture     everything it does

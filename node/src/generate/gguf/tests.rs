@@ -63,7 +63,7 @@ fn what_is_not_served_is_refused_by_name() {
         (
             "llama",
             "bloom",
-            "files of the family bloom are not supported; a folder of ONNX is: docs/generate.md",
+            "files of the family bloom are not supported; a folder of ONNX is: docs/guides/language-models.md",
         ),
         ("gpt-2", "gpt-9", "in the way \"gpt-9\""),
         ("gpt2", "bert", "of the kind \"bert\""),

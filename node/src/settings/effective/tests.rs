@@ -43,7 +43,7 @@ fn every_key_of_the_sample_is_one_that_can_be_set() {
 fn the_documentation_has_every_key_with_its_default_and_no_other() {
     let mut documented = Vec::new();
     let mut is_table = false;
-    for line in in_repository("docs/models.md").lines() {
+    for line in in_repository("docs/reference/model-toml.md").lines() {
         is_table = line.starts_with("| key | default |") || (is_table && line.starts_with('|'));
         if is_table && let Some(rest) = line.strip_prefix("| `") {
             let (key, rest) = rest.split_once("` | ").unwrap();
