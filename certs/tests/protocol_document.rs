@@ -9,6 +9,7 @@ use lineside_certs::{Token, join_server_name};
 use lineside_wire::Role;
 
 const DOCUMENT: &str = include_str!("../../docs/PROTOCOL.md");
+const FRAMES: &str = include_str!("../../wire/tests/samples/frames.md");
 
 /// Where the limits of joining are decided.
 const SOURCES: [&str; 5] = [
@@ -38,9 +39,9 @@ fn bytes(digits: &str) -> Vec<u8> {
     digits.split_whitespace().map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect()
 }
 
-/// The bytes of a `hex` block of the document.
+/// The bytes of an example frame.
 fn frame(name: &str) -> Vec<u8> {
-    let block = DOCUMENT.split_once(&format!("```hex {name}\n")).unwrap().1.split_once("```").unwrap().0;
+    let block = FRAMES.split_once(&format!("```hex {name}\n")).unwrap().1.split_once("```").unwrap().0;
     block.lines().flat_map(|line| bytes(line.split('#').next().unwrap_or(""))).collect()
 }
 

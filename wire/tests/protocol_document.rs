@@ -19,11 +19,12 @@ use serde_json::{Map, Value, json};
 mod samples;
 
 const DOCUMENT: &str = include_str!("../../docs/PROTOCOL.md");
+const FRAMES: &str = include_str!("samples/frames.md");
 const CALLS: &str = include_str!("../src/calls.rs");
 const ROLES: &str = include_str!("../../certs/src/roles.rs");
 const CLOSE_CODES: &str = include_str!("../../mesh/src/error.rs");
 
-/// A `hex` block and what the `json` block below it says about it.
+/// A `hex` block of [`FRAMES`], and the document's `json` block of the same name.
 struct Example {
     name: &'static str,
     bytes: Vec<u8>,
@@ -206,7 +207,7 @@ fn every_link_leads_to_a_heading() {
 /// Every example of the document, in its order.
 fn examples() -> Vec<Example> {
     let mut examples = Vec::new();
-    let mut rest = DOCUMENT;
+    let mut rest = FRAMES;
     while let Some((_, block)) = rest.split_once("\n```hex ") {
         let (block, behind) = block.split_once("\n```\n").expect("a hex block ends");
         let (name, lines) = block.split_once('\n').expect("a hex block has a name and lines");
@@ -214,8 +215,9 @@ fn examples() -> Vec<Example> {
         let bytes = digits.flat_map(str::split_whitespace);
         let bytes =
             bytes.map(|pair| u8::from_str_radix(pair, 16).unwrap_or_else(|_| panic!("{name}: {pair}")));
-        let says = behind.strip_prefix("\n```json\n").unwrap_or_else(|| panic!("{name} has no json block"));
-        let (says, behind) = says.split_once("\n```\n").expect("a json block ends");
+        let fence = format!("\n```json {name}\n");
+        let (_, says) = DOCUMENT.split_once(&fence).unwrap_or_else(|| panic!("{name} has no json block"));
+        let (says, _) = says.split_once("\n```\n").expect("a json block ends");
         let says = serde_json::from_str(says).unwrap_or_else(|error| panic!("{name}: {error}"));
         examples.push(Example { name, bytes: bytes.collect(), says });
         rest = behind;
