@@ -1,4 +1,4 @@
-# Alerts for Prometheus: name this file under `rule_files`. docs/operations/monitoring.md says what each means.
+# Alerts for Prometheus: name this file under `rule_files`. See docs/operations/monitoring.md#alerts.
 groups:
   - name: lineside
     rules:
