@@ -277,11 +277,7 @@ mod tests {
             }
         }
         for row in rows() {
-            assert!(
-                told.contains(row.code) || row.code == "SEQUENCE_LOST",
-                "{} is in no row of the document",
-                row.code
-            );
+            assert!(told.contains(row.code), "{} is in no row of the document", row.code);
         }
     }
 }
