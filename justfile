@@ -103,7 +103,7 @@ fuzz seconds="60":
 
 # Fetches published models into models/real, a repository to serve (380 MB). Arguments name some of them.
 models *args="":
-    "$(tests/real/venv)/bin/python" -B models/fetch.py {{args}}
+    "$(tests/python/venv real)/bin/python" -B models/fetch.py {{args}}
 
 # Remakes the sample models and checks them; needs a Python with models/requirements.txt installed.
 sample-models:
