@@ -1,13 +1,12 @@
 """Files that are dropped into a folder have their results beside them, however they come there and whatever they are."""
 
-import contextlib
 import itertools
 import json
 import os
 import time
 
 import pytest
-from plant import Member, add, picture, sum_of
+from member import BrokerMember, add, picture, sum_of
 
 RESULT = ".result.json"
 
@@ -23,7 +22,7 @@ def folders(tmp_path):
 def press(folders):
     kept = {"name": "sums", "kind": "folder", "url": f"{folders}/sums", "model": "add", "settle": "1s"}
     moved = {"name": "camera", "kind": "folder", "url": f"{folders}/pictures", "model": "color", "settle": "1s"}
-    with contextlib.closing(Member(folders, [kept, moved | {"finished": "move"}])) as member:
+    with BrokerMember(folders, [kept, moved | {"finished": "move"}]) as member:
         yield member
 
 
@@ -51,19 +50,21 @@ def test_each_file_has_its_result_beside_it_once(folders, press):
     (sums / "late.json.part").write_text(whole)
 
     # The folder is gone for a while, as a network drive is, and its member is killed.
-    press.until(lambda: len(list(sums.glob(f"*{RESULT}"))) > 50)
+    press.wait_until(lambda: len(list(sums.glob(f"*{RESULT}"))) > 50)
     sums.rename(folders / "elsewhere")
-    press.until(lambda: not press.broker("sums")["connected"])
-    press.until(lambda: any("sums" in problem for problem in press.command("status")["problems"]))
+    press.wait_until(lambda: not press.broker("sums")["connected"])
+    # The command fails while there are problems.
+    problems = lambda: json.loads(press.run("status", "-o", "json").stdout)["problems"]
+    press.wait_until(lambda: any("sums" in problem for problem in problems()))
     (folders / "elsewhere").rename(sums)
     press.kill()
     press.start()
 
     for name, number in numbers.items():
         result = sums / f"{name}{RESULT}"
-        press.until(result.exists)
+        press.wait_until(result.exists)
         assert sum_of(result.read_text()) == number + 1
-    press.until((sums / f"slow.json{RESULT}").exists)
+    press.wait_until((sums / f"slow.json{RESULT}").exists)
     assert sum_of((sums / f"slow.json{RESULT}").read_text()) == 14
     assert sum_of((sums / f"notepad.json{RESULT}").read_text()) == 2
     with open(os.fsencode(sums) + b"/\xff\n.json" + RESULT.encode()) as odd:
@@ -82,25 +83,22 @@ def test_files_that_are_done_move(folders, press):
     (pictures / "cut.bmp").write_bytes(picture(255, 0, 0)[:100])
     done, failed = pictures / "done" / "part.bmp", pictures / "failed" / "cut.bmp"
     results = [pictures / "done" / f"part.bmp{RESULT}", pictures / "failed" / f"cut.bmp{RESULT}"]
-    press.until(lambda: all(path.exists() for path in [done, failed, *results]))
+    press.wait_until(lambda: all(path.exists() for path in [done, failed, *results]))
     assert done.read_bytes() == picture(255, 0, 0)
     assert not list(pictures.glob("*.bmp"))
     assert "red" in results[0].read_text(), results[0].read_text()
     assert "error" in json.loads(results[1].read_text())
     # The next one of that name takes nobody's place.
     (pictures / "part.bmp").write_bytes(picture(0, 0, 255))
-    press.until(lambda: len(list((pictures / "done").glob(f"part.*.bmp{RESULT}"))) == 1)
+    press.wait_until(lambda: len(list((pictures / "done").glob(f"part.*.bmp{RESULT}"))) == 1)
     assert done.read_bytes() == picture(255, 0, 0)
 
 
 def test_several_members_divide_one_folder_and_take_over_from_a_dead_one(tmp_path):
     sums = tmp_path / "sums"
     sums.mkdir()
-    with contextlib.ExitStack() as members:
-        broker = {"name": "sums", "kind": "folder", "url": str(sums), "model": "add", "settle": "1s"}
-        press, weld = [
-            members.enter_context(contextlib.closing(Member(tmp_path / name, [broker], name))) for name in ["press", "weld"]
-        ]
+    broker = {"name": "sums", "kind": "folder", "url": str(sums), "model": "add", "settle": "1s"}
+    with BrokerMember(tmp_path / "a", [broker]) as press, BrokerMember(tmp_path / "b", [broker], "weld") as weld:
         dropped = itertools.count()
         results = lambda: {int(path.name.split(".")[0]) for path in sums.glob(f"*{RESULT}")}
 
@@ -113,17 +111,17 @@ def test_several_members_divide_one_folder_and_take_over_from_a_dead_one(tmp_pat
             drop(10)
             return press.stored() > 20 < weld.stored()
 
-        press.until(both_have_some)
+        press.wait_until(both_have_some)
         last = drop(1)
-        press.until(lambda: len(results()) == last + 1)
+        press.wait_until(lambda: len(results()) == last + 1)
         assert press.stored() + weld.stored() == last + 1, "one of them does a file"
 
         # One is killed with files that it has, and never comes back.
         had = weld.stored()
-        press.until(lambda: drop(50) and weld.stored() > had + 20)
+        press.wait_until(lambda: drop(50) and weld.stored() > had + 20)
         weld.kill()
         last = drop(1)
-        press.until(lambda: len(results()) == last + 1, patience=120)
+        press.wait_until(lambda: len(results()) == last + 1, timeout=120)
         assert list((sums / ".processing").glob("*.1")), "the claims of who took over"
         for number in results():
             assert sum_of((sums / f"{number}.json{RESULT}").read_text()) == number + 1

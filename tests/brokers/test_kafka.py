@@ -2,14 +2,13 @@
 
 import contextlib
 import json
-import signal
 import threading
 import time
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from plant import Member, add, sum_of
+from member import BrokerMember, add, sum_of
 from servers import PROGRAMS
 
 pytestmark = pytest.mark.skipif(not (PROGRAMS / "weed").exists(), reason="`run` gets it with micromamba, which is missing")
@@ -21,8 +20,8 @@ TOPIC = "lineside.add"
 @pytest.fixture(scope="module")
 def press(kafka, tmp_path_factory):
     broker = {"name": "mes", "kind": "kafka", "url": f"kafka://127.0.0.1:{kafka.port}", "model": "add"}
-    with contextlib.closing(Member(tmp_path_factory.mktemp("press"), [broker])) as member:
-        member.until(lambda: member.broker("mes")["connected"])
+    with BrokerMember(tmp_path_factory.mktemp("press"), [broker]) as member:
+        member.wait_for_brokers()
         yield member
 
 
@@ -66,10 +65,10 @@ def test_a_thousand_requests_outlive_their_broker(kafka, press):
     with contextlib.closing(Asker(kafka, "mes.answers")) as asker:
         for number in range(REQUESTS):
             asker.ask(f"part-{number}", add(number, 1))
-        press.until(lambda: len(asker.heard) > REQUESTS // 4, patience=90)
-        kafka.end(signal.SIGKILL)
-        press.until(lambda: not press.broker("mes")["connected"])
-        kafka.start().listens()
+        press.wait_until(lambda: len(asker.heard) > REQUESTS // 4, timeout=90)
+        kafka.kill()
+        press.wait_until(lambda: not press.broker("mes")["connected"])
+        kafka.start()
         again_at = time.monotonic() + 60
 
         def answered():
@@ -81,7 +80,7 @@ def test_a_thousand_requests_outlive_their_broker(kafka, press):
                     asker.ask(f"part-{number}", add(number, 1))
             return not missing
 
-        press.until(answered, patience=150)
+        press.wait_until(answered, timeout=150)
         assert all(sum_of(asker.heard[f"part-{number}"][1]) == number + 1 for number in range(REQUESTS))
         assert press.stored() == REQUESTS
 
@@ -93,6 +92,6 @@ def test_whoever_sends_nonsense_is_told_and_holds_up_nobody(kafka, press):
         for address in ["gone", TOPIC]:
             asker.ask("lost", add(1, 1), kafka_replyTopic=address)
         asker.ask("good", add(1, 2))
-        heard = press.until(lambda: len(asker.heard) == 2 and asker.heard)
+        heard = press.wait_until(lambda: len(asker.heard) == 2 and asker.heard)
         assert heard["odd"][0] == b"400" and "error" in json.loads(heard["odd"][1])
         assert heard["good"][0] == b"200" and sum_of(heard["good"][1]) == 3

@@ -1,16 +1,14 @@
 """MQTT with Mosquitto and the client that most people have, paho."""
 
-import contextlib
 import json
-import signal
 import threading
 import time
 
 import paho.mqtt.client as mqtt
 import pytest
+from member import BrokerMember, add, sum_of
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
-from plant import Member, add, sum_of
 from servers import PASSWORD, USER, Mosquitto
 
 REQUESTS = 1000
@@ -18,9 +16,8 @@ REQUESTS = 1000
 
 @pytest.fixture(scope="module")
 def mosquitto(tmp_path_factory):
-    server = Mosquitto(tmp_path_factory.mktemp("mosquitto")).start().listens()
-    yield server
-    server.end()
+    with Mosquitto(tmp_path_factory.mktemp("mosquitto")) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")
@@ -34,8 +31,8 @@ def press(mosquitto, tmp_path_factory):
     older = common | {"name": "scale", "kind": "mqtt-3.1.1", "topic": "acme/leipzig/scale"}
     secure = newer | {"name": "secure", "topic": "secure", "ca_file": str(mosquitto.certificate)}
     secure |= {"url": f"mqtts://{USER}@127.0.0.1:{mosquitto.tls_port}"}
-    with contextlib.closing(Member(tmp_path_factory.mktemp("press"), [newer, older, secure])) as member:
-        member.until(lambda: all(broker["connected"] for broker in member.jobs()["brokers"]))
+    with BrokerMember(tmp_path_factory.mktemp("press"), [newer, older, secure]) as member:
+        member.wait_for_brokers()
         yield member
 
 
@@ -82,11 +79,11 @@ def test_a_thousand_requests_outlive_their_broker(mosquitto, press):
     answers = lambda: {message.properties.CorrelationData: message.payload for message in list(sender.heard)}
     for number in range(REQUESTS):
         sender.ask(add(number, 1), answer_to="mes/answers", correlation=b"part-%d" % number)
-    press.until(lambda: len(answers()) > REQUESTS // 4)
-    mosquitto.end(signal.SIGKILL)
+    press.wait_until(lambda: len(answers()) > REQUESTS // 4)
+    mosquitto.kill()
     time.sleep(2)
     assert not press.broker("line")["connected"]
-    mosquitto.start().listens()
+    mosquitto.start()
     again_at = time.monotonic() + 10
 
     # Whoever gets no answer asks again: Mosquitto confirms what it has not written yet.
@@ -100,7 +97,7 @@ def test_a_thousand_requests_outlive_their_broker(mosquitto, press):
                 sender.ask(add(number, 1), answer_to="mes/answers", correlation=b"part-%d" % number)
         return not missing
 
-    press.until(answered, patience=90)
+    press.wait_until(answered, timeout=90)
     for number in range(REQUESTS):
         assert sum_of(answers()[b"part-%d" % number]) == number + 1
     # However often a message came, it is one job.
@@ -116,7 +113,7 @@ def test_whoever_sends_nonsense_is_told_and_holds_up_nobody(mosquitto, press):
     # To where it came from it would come back for ever.
     sender.ask(add(1, 1), answer_to="lineside/models/add/infer")
     sender.ask(add(2, 3))
-    heard = press.until(lambda: len(sender.heard) >= 6 and list(sender.heard))
+    heard = press.wait_until(lambda: len(sender.heard) >= 6 and list(sender.heard))
     told = {message.properties.CorrelationData: json.loads(message.payload) for message in heard if "clumsy" in message.topic}
     assert sorted(told) == [b"0", b"1", b"2", b"3", b"half"] and all("error" in answer for answer in told.values()), told
     plain = [message.payload for message in heard if message.topic == "lineside/models/add/result"]
@@ -128,16 +125,12 @@ def test_clients_and_brokers_of_before_are_answered_on_a_topic_of_the_plant(mosq
     topics = ["acme/leipzig/scale/result", "acme/leipzig/scale/available/press"]
     sender = Sender(mosquitto.port, "old", *topics, version=mqtt.MQTTv311)
     sender.client.publish("acme/leipzig/scale/infer", add(20, 22, id="part-7"), qos=1)
-    heard = press.until(lambda: len(sender.heard) == 2 and {message.topic: message for message in sender.heard})
+    heard = press.wait_until(lambda: len(sender.heard) == 2 and {message.topic: message for message in sender.heard})
     answer = heard[topics[0]].payload
     assert sum_of(answer) == 42 and json.loads(answer)["id"] == "part-7"
     assert heard[topics[1]].payload == b"online" and heard[topics[1]].retain
     press.kill()
-    press_is_off = lambda: sender.heard[-1].payload == b"offline"
-    deadline = time.monotonic() + 30
-    while not press_is_off():
-        assert time.monotonic() < deadline
-        time.sleep(0.1)
+    press.wait_until(lambda: sender.heard[-1].payload == b"offline")
     press.start()
-    press.until(lambda: sender.heard[-1].payload == b"online")
+    press.wait_until(lambda: sender.heard[-1].payload == b"online")
     sender.close()

@@ -1,13 +1,12 @@
 """RabbitMQ, with pika."""
 
-import contextlib
 import json
 import threading
 import time
 
 import pika
 import pytest
-from plant import Member, add, sum_of
+from member import BrokerMember, add, sum_of
 
 REQUESTS = 1000
 QUEUE = "lineside.add"
@@ -18,8 +17,8 @@ def press(rabbitmq, tmp_path):
     broker = {"name": "mes", "kind": "rabbitmq", "url": f"amqp://127.0.0.1:{rabbitmq.port}", "model": "add"}
     secure = broker | {"name": "secure", "url": f"amqps://guest@127.0.0.1:{rabbitmq.tls_port}", "queue": "secure"}
     secure |= {"password_file": str(rabbitmq.password_file), "ca_file": str(rabbitmq.certificate)}
-    with contextlib.closing(Member(tmp_path, [broker, secure])) as member:
-        member.until(lambda: all(broker["connected"] for broker in member.jobs()["brokers"]))
+    with BrokerMember(tmp_path, [broker, secure]) as member:
+        member.wait_for_brokers()
         yield member
 
 
@@ -61,12 +60,12 @@ class Asker(threading.Thread):
 def test_a_thousand_requests_outlive_their_broker(rabbitmq, press):
     asker = Asker(rabbitmq.port, range(REQUESTS))
     asker.start()
-    press.until(lambda: len(asker.answers) > REQUESTS // 4)
+    press.wait_until(lambda: len(asker.answers) > REQUESTS // 4)
     rabbitmq.kill()
-    press.until(lambda: not press.broker("mes")["connected"])
-    rabbitmq.start().listens()
+    press.wait_until(lambda: not press.broker("mes")["connected"])
+    rabbitmq.start()
     asker.join(90)
-    assert not asker.missing, (len(asker.missing), press.log())
+    assert not asker.missing, (len(asker.missing), press.logs())
     assert asker.reconnects > 0
     assert all(sum_of(asker.answers[number]) == number + 1 for number in range(REQUESTS))
     assert press.stored() == REQUESTS
@@ -83,12 +82,9 @@ def test_an_answer_goes_to_whoever_has_no_queue_of_his_own(rabbitmq, press):
         # An answer that nobody can have, and none that is wanted.
         channel.basic_publish("", QUEUE, add(1, 3), pika.BasicProperties(reply_to="gone"))
         channel.basic_publish("", QUEUE, add(1, 4))
-        deadline = time.monotonic() + 30
-        while len(heard) < 2:
-            assert time.monotonic() < deadline, press.log()
-            connection.process_data_events(0.1)
+        press.wait_until(lambda: connection.process_data_events(0.1) or len(heard) >= 2)
     answers = {properties.correlation_id: (properties.headers["status"], body) for _, _, properties, body in heard}
     assert answers['{"i'][0] == 200 and sum_of(answers['{"i'][1]) == 3
     assert answers["non"][0] == 400 and "error" in json.loads(answers["non"][1])
     # At least: what was asked twice in the story above may still have been in the queue.
-    press.until(lambda: len([job for job in press.jobs()["results"] if job["status"] == "succeeded"]) >= 3)
+    press.wait_until(lambda: len([job for job in press.jobs()["results"] if job["status"] == "succeeded"]) >= 3)

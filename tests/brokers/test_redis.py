@@ -1,14 +1,12 @@
 """Redis streams, with redis-py."""
 
-import contextlib
 import json
-import signal
 import threading
 import time
 
 import pytest
 import redis
-from plant import Member, add, sum_of
+from member import BrokerMember, add, sum_of
 from servers import PASSWORD, PROGRAMS, USER, Redis, Valkey
 
 REQUESTS = 1000
@@ -17,9 +15,8 @@ STREAM = "lineside.add"
 
 @pytest.fixture(scope="module", params=[Redis, Valkey] if (PROGRAMS / "valkey-server").exists() else [Redis])
 def server(request, tmp_path_factory):
-    server = request.param(tmp_path_factory.mktemp("redis")).start().listens()
-    yield server
-    server.end()
+    with request.param(tmp_path_factory.mktemp("redis")) as server:
+        yield server
 
 
 @pytest.fixture(scope="module")
@@ -28,8 +25,8 @@ def press(server, tmp_path_factory):
     broker |= {"password_file": str(server.password_file)}
     secure = broker | {"name": "secure", "url": f"rediss://{USER}@127.0.0.1:{server.tls_port}/0", "stream": "secure"}
     secure |= {"ca_file": str(server.certificate), "answers_max": 100}
-    with contextlib.closing(Member(tmp_path_factory.mktemp("press"), [broker, secure])) as member:
-        member.until(lambda: all(broker["connected"] for broker in member.jobs()["brokers"]))
+    with BrokerMember(tmp_path_factory.mktemp("press"), [broker, secure]) as member:
+        member.wait_for_brokers()
         yield member
 
 
@@ -69,17 +66,17 @@ class Asker(threading.Thread):
 def test_a_thousand_requests_outlive_their_broker(server, press):
     asker = Asker(server, range(REQUESTS))
     asker.start()
-    press.until(lambda: len(asker.answers) > REQUESTS // 4)
-    server.end(signal.SIGKILL)
+    press.wait_until(lambda: len(asker.answers) > REQUESTS // 4)
+    server.kill()
     assert asker.missing, "half way"
-    press.until(lambda: not press.broker("mes")["connected"])
-    server.start().listens()
+    press.wait_until(lambda: not press.broker("mes")["connected"])
+    server.start()
     asker.join(90)
-    assert not asker.missing, (len(asker.missing), press.log())
+    assert not asker.missing, (len(asker.missing), press.logs())
     assert all(sum_of(asker.answers[number]) == number + 1 for number in range(REQUESTS))
     assert press.stored() == REQUESTS
     # What is done does not stay in the server's memory, but for the last one.
-    press.until(lambda: client(server).xlen(STREAM) <= 1)
+    press.wait_until(lambda: client(server).xlen(STREAM) <= 1)
 
 
 def test_what_a_dead_member_had_taken_is_done_by_another(server, press):
@@ -93,9 +90,9 @@ def test_what_a_dead_member_had_taken_is_done_by_another(server, press):
         assert plant.xpending("secure", STREAM)["pending"] == 3
         plant.xclaim("secure", STREAM, "weld", 0, ids, idle=120_000)
         answers = lambda: {answer[b"id"]: answer for _, answer in plant.xrange("secure.results")}
-        told = press.until(lambda: len(answers()) == 3 and answers())
+        told = press.wait_until(lambda: len(answers()) == 3 and answers())
         assert [sum_of(told[id][b"body"]) for id in ids] == [5, 6, 7]
-        press.until(lambda: plant.xpending("secure", STREAM)["pending"] == 0)
+        press.wait_until(lambda: plant.xpending("secure", STREAM)["pending"] == 0)
 
 
 def test_whoever_sends_nonsense_is_told_and_holds_up_nobody(server, press):
@@ -108,12 +105,12 @@ def test_whoever_sends_nonsense_is_told_and_holds_up_nobody(server, press):
         plant.xadd(STREAM, {"id": "bare", "reply_to": "clumsy", "data": add(1, 1)})
         plant.xadd(STREAM, {"id": "good", "reply_to": "clumsy", "body": add(1, 2)})
         answers = lambda: {answer[b"id"]: answer for _, answer in plant.xrange("clumsy")}
-        told = press.until(lambda: len(answers()) == 3 and answers())
+        told = press.wait_until(lambda: len(answers()) == 3 and answers())
         assert [told[id][b"status"] for id in [b"odd", b"bare", b"good"]] == [b"400", b"400", b"200"]
         assert "error" in json.loads(told[b"odd"][b"body"])
-        press.until(lambda: press.broker("mes")["unwanted"] == 2)
+        press.wait_until(lambda: press.broker("mes")["unwanted"] == 2)
         # A server that lost everything has a new stream, and its group.
         plant.flushall()
-        press.until(lambda: plant.exists(STREAM))
+        press.wait_until(lambda: plant.exists(STREAM))
         plant.xadd(STREAM, {"id": "later", "reply_to": "clumsy", "body": add(2, 2)})
-        press.until(lambda: b"later" in answers())
+        press.wait_until(lambda: b"later" in answers())

@@ -1,12 +1,11 @@
 """Sparkplug B with Mosquitto, and a host that reads and writes it with the code of Eclipse Tahu."""
 
-import contextlib
 import json
 import time
 
 import paho.mqtt.client as mqtt
 import pytest
-from plant import Member, add
+from member import BrokerMember, add
 from servers import PASSWORD, USER, Mosquitto
 from tahutils.tahu.sparkplug_b import MetricDataType, Payload, addMetric
 
@@ -16,9 +15,8 @@ REBIRTH = "Node Control/Rebirth"
 
 @pytest.fixture(scope="module")
 def mosquitto(tmp_path_factory):
-    server = Mosquitto(tmp_path_factory.mktemp("mosquitto")).start().listens()
-    yield server
-    server.end()
+    with Mosquitto(tmp_path_factory.mktemp("mosquitto")) as server:
+        yield server
 
 
 class Host:
@@ -65,13 +63,6 @@ class Host:
         else:
             self.heard.append("/".join([kind, *device]))
 
-    def until(self, state):
-        """Waits for a state, also of a member that is off."""
-        deadline = time.monotonic() + 30
-        while not state():
-            assert time.monotonic() < deadline, self.heard
-            time.sleep(0.05)
-
     def state(self, online):
         """Says whether it is there, as its last will would."""
         state = json.dumps({"online": online, "timestamp": time.time_ns() // 1_000_000})
@@ -98,65 +89,65 @@ def test_a_scada_system_sees_a_member_live_and_die(mosquitto, tmp_path):
         common | {"name": "camera", "kind": "mqtt-3.1.1", "model": "color"},
     ]
     births = ["NBIRTH", "DBIRTH/add", "DBIRTH/color"]
-    with contextlib.closing(Member(tmp_path, brokers)) as press:
-        press.until(lambda: "host application scada" in (press.broker("line")["error"] or ""))
+    with BrokerMember(tmp_path, brokers) as press:
+        press.wait_until(lambda: "host application scada" in (press.broker("line")["error"] or ""))
         assert host.heard == []
         host.state(online=True)
-        press.until(lambda: host.heard == births)
+        press.wait_until(lambda: host.heard == births)
         assert (host.tags[REBIRTH], host.tags["bdSeq"], host.tags["add/Request"]) == (False, 0, None)
-        press.until(lambda: press.broker("line")["error"] is None)
+        press.wait_until(lambda: press.broker("line")["error"] is None)
 
         # A request of the plant, and one of the host.
         host.client.publish("lineside/models/add/infer", add(2, 3), qos=1)
-        press.until(lambda: host.tags.get("add/sum") == 5)
+        press.wait_until(lambda: host.tags.get("add/sum") == 5)
         assert host.types["add/sum"] == MetricDataType.Double
         host.write("DCMD/press/add", "Request", MetricDataType.String, '{"a":[20],"b":[22]}')
-        press.until(lambda: host.tags["add/sum"] == 42)
+        press.wait_until(lambda: host.tags["add/sum"] == 42)
         host.write("DCMD/press/add", "Request", MetricDataType.String, "forty-two")
-        press.until(lambda: "no JSON object" in (host.tags.get("add/error") or ""))
+        press.wait_until(lambda: "no JSON object" in (host.tags.get("add/error") or ""))
         assert host.tags["add/sum"] is None
 
         # More than there are numbers for messages.
         for part in range(300):
             host.client.publish("lineside/models/add/infer", add(part, 1), qos=1)
-        press.until(lambda: host.results > 300)
+        press.wait_until(lambda: host.results > 300)
         host.write("DCMD/press/add", "Request", MetricDataType.String, '{"a":[900],"b":[100]}')
-        press.until(lambda: host.tags["add/sum"] == 1000)
+        press.wait_until(lambda: host.tags["add/sum"] == 1000)
 
         host.heard.clear()
         host.write("NCMD/press", REBIRTH, MetricDataType.Boolean, True)
-        press.until(lambda: host.heard == births)
+        press.wait_until(lambda: host.heard == births)
 
         # The last will of a life before, which began with the same number, comes late.
         host.heard.clear()
         host.write("NDEATH/press", "bdSeq", MetricDataType.Int64, 0, qos=1)
-        press.until(lambda: host.heard == ["NDEATH", *births])
+        press.wait_until(lambda: host.heard == ["NDEATH", *births])
 
         # The broker has this one again for each connection: it runs once.
         host.write("DCMD/press/add", "Request", MetricDataType.String, '{"a":[900],"b":[101]}', retain=True)
-        press.until(lambda: host.tags["add/sum"] == 1001)
+        press.wait_until(lambda: host.tags["add/sum"] == 1001)
         stored = press.stored()
 
         press.kill()
-        host.until(lambda: host.heard[-1] == "NDEATH")
+        press.wait_until(lambda: host.heard[-1] == "NDEATH")
         assert host.tags["bdSeq"] == 0
         # It comes back with the last result.
         host.heard.clear()
         host.tags.clear()
         press.start()
-        press.until(lambda: host.heard == births)
+        press.wait_until(lambda: host.heard == births)
         assert host.tags["add/sum"] == 1001
 
         # It is not there for itself: without its host it goes, and comes as another session.
         host.heard.clear()
         host.state(online=False)
-        press.until(lambda: host.heard == ["NDEATH"])
+        press.wait_until(lambda: host.heard == ["NDEATH"])
         host.state(online=True)
-        press.until(lambda: host.heard == ["NDEATH", *births])
+        press.wait_until(lambda: host.heard == ["NDEATH", *births])
         assert (host.tags["bdSeq"], press.stored()) == (1, stored)
         # Another machine was set up from the same image.
         host.write("NBIRTH/press", "bdSeq", MetricDataType.Int64, 0, seq=0)
-        press.until(lambda: "name of its own" in (press.broker("line")["error"] or ""))
-    host.until(lambda: host.heard == ["NDEATH", *births, "NBIRTH", "NDEATH"])
+        press.wait_until(lambda: "name of its own" in (press.broker("line")["error"] or ""))
+    press.wait_until(lambda: host.heard == ["NDEATH", *births, "NBIRTH", "NDEATH"])
     assert host.out_of_order == []
     host.close()

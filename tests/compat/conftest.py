@@ -1,14 +1,14 @@
 """One cluster for all tests. Half way through them a node is killed, under load, and nobody may notice."""
 
 import pytest
-from floor import Floor
+from cluster import CompatCluster
 
 
 @pytest.fixture(scope="session")
-def floor(tmp_path_factory):
-    floor = Floor(tmp_path_factory.mktemp("floor"))
-    yield floor
-    floor.close()
+def cluster(tmp_path_factory):
+    with CompatCluster(tmp_path_factory.mktemp("cluster")) as cluster:
+        cluster.start()
+        yield cluster
 
 
 def pytest_collection_modifyitems(items):
@@ -35,15 +35,15 @@ def nodes():
 def round_of_members(request):
     """The rounds are what they say: no test of the second one runs while all members are alive, nor the other way."""
     if "nodes" in request.fixturenames:
-        floor, nodes = request.getfixturevalue("floor"), request.getfixturevalue("nodes")
-        floor.until(lambda: floor.alive() == nodes)
+        cluster, nodes = request.getfixturevalue("cluster"), request.getfixturevalue("nodes")
+        cluster.wait_until(lambda: cluster.alive() == nodes)
 
 
 @pytest.fixture
-def http(floor, nodes):
-    return f"127.0.0.1:{floor.http}"
+def http(cluster, nodes):
+    return f"127.0.0.1:{cluster.http}"
 
 
 @pytest.fixture
-def grpc(floor, nodes):
-    return f"127.0.0.1:{floor.grpc}"
+def grpc(cluster, nodes):
+    return f"127.0.0.1:{cluster.grpc}"

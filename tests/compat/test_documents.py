@@ -7,7 +7,7 @@ import re
 import urllib.request
 
 import pytest
-from floor import ROOT
+from harness import ROOT
 
 PAGES = ["guides/clients.md", "guides/embeddings.md", "reference/grpc.md", "reference/json-rpc.md"]
 DOCUMENT = "\n".join((ROOT / "docs" / page).read_text() for page in PAGES)

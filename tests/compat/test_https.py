@@ -11,26 +11,26 @@ from websockets.sync.client import connect
 
 
 @pytest.fixture
-def authority(floor, nodes):
-    return str(floor.authority())
+def authority(cluster, nodes):
+    return str(cluster.authority())
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
-def test_tritonclient_over_grpc(floor, authority, host):
-    for port in (floor.grpc, floor.http):
+def test_tritonclient_over_grpc(cluster, authority, host):
+    for port in (cluster.grpc, cluster.http):
         with triton_grpc.InferenceServerClient(f"{host}:{port}", ssl=True, root_certificates=authority) as client:
             assert client.infer("add", addends(triton_grpc)).as_numpy("sum").item() == 3.0
 
 
-def test_tritonclient_over_http(floor, authority):
+def test_tritonclient_over_http(cluster, authority):
     context = lambda: ssl.create_default_context(cafile=authority)
-    with triton_http.InferenceServerClient(f"localhost:{floor.http}", ssl=True, ssl_context_factory=context) as client:
+    with triton_http.InferenceServerClient(f"localhost:{cluster.http}", ssl=True, ssl_context_factory=context) as client:
         assert client.infer("add", addends(triton_http)).as_numpy("sum").item() == 3.0
 
 
-def test_a_websocket(floor, authority):
+def test_a_websocket(cluster, authority):
     context = ssl.create_default_context(cafile=authority)
-    with connect(f"wss://localhost:{floor.http}/rpc/ws", ssl=context) as socket:
+    with connect(f"wss://localhost:{cluster.http}/rpc/ws", ssl=context) as socket:
         socket.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": "health"}))
         assert json.loads(socket.recv(timeout=20))["result"]["ready"] is True
 

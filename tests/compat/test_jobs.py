@@ -5,16 +5,15 @@ import io
 import json
 import queue
 import threading
-import time
 
 import openai
 import pytest
 import replicate
 import standardwebhooks
+from harness import TIMEOUT_S, wait_until
 from test_predict import png
 
 INPUT = {"a": [1.0, 2.0], "b": [3.0, 4.0]}
-PATIENCE_S = 40
 
 
 @pytest.fixture
@@ -73,7 +72,7 @@ def test_webhooks_are_signed_as_the_standard_says(client, receiver):
     prediction = client.predictions.create(
         model="plant/add", input=INPUT, webhook=url, webhook_events_filter=["completed"]
     )
-    headers, body = told.get(timeout=PATIENCE_S)
+    headers, body = told.get(timeout=TIMEOUT_S)
     secret = client.webhooks.default.secret().key
     event = standardwebhooks.Webhook(secret).verify(body, {name.lower(): value for name, value in headers.items()})
     assert event == json.loads(body)
@@ -93,11 +92,9 @@ def test_a_batch_of_openai(http):
         file = client.files.create(file=("in.jsonl", io.BytesIO(content)), purpose="batch")
         assert client.files.content(file.id).read() == content
         batch = client.batches.create(input_file_id=file.id, endpoint="/v1/embeddings", completion_window="24h")
-        deadline = time.monotonic() + PATIENCE_S
-        while batch.status != "completed":
-            assert time.monotonic() < deadline, batch
-            time.sleep(0.05)
-            batch = client.batches.retrieve(batch.id)
+        current = lambda: client.batches.retrieve(batch.id)
+        wait_until(lambda: current().status == "completed", lambda: str(current()))
+        batch = current()
         assert (batch.request_counts.completed, batch.error_file_id) == (2, None)
         answers = [json.loads(line) for line in client.files.content(batch.output_file_id).text.splitlines()]
         assert sorted(answer["custom_id"] for answer in answers) == texts

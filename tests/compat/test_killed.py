@@ -9,11 +9,11 @@ import tritonclient.http as triton_http
 from websockets.sync.client import connect
 
 
-def test_a_node_is_killed_and_no_client_notices(floor):
+def test_a_node_is_killed_and_no_client_notices(cluster):
     stop, failures, answers = threading.Event(), [], [0, 0, 0]
-    watcher = connect(f"ws://127.0.0.1:{floor.http}/rpc/ws").__enter__()
+    watcher = connect(f"ws://127.0.0.1:{cluster.http}/rpc/ws").__enter__()
     watcher.send(json.dumps({"jsonrpc": "2.0", "id": 1, "method": "cluster.watch"}))
-    askers = [http_asker(floor), grpc_asker(floor), socket_asker(floor)]
+    askers = [http_asker(cluster), grpc_asker(cluster), socket_asker(cluster)]
 
     def keep_asking(at, ask):
         while not stop.is_set():
@@ -27,10 +27,10 @@ def test_a_node_is_killed_and_no_client_notices(floor):
     threads = [threading.Thread(target=keep_asking, args=(at, ask)) for at, ask in enumerate(askers)]
     for thread in threads:
         thread.start()
-    floor.until(lambda: failures or min(answers) >= 50)
-    floor.kill("weld")
+    cluster.wait_until(lambda: failures or min(answers) >= 50)
+    cluster["weld"].kill()
     after = [count + 100 for count in answers]
-    floor.until(lambda: failures or (floor.alive() == 2 and all(a >= b for a, b in zip(answers, after, strict=False))))
+    cluster.wait_until(lambda: failures or (cluster.alive() == 2 and all(a >= b for a, b in zip(answers, after, strict=False))))
     watched = threading.Thread(target=until_watched, args=(watcher, "weld"))
     watched.start()
     watched.join(timeout=20)
@@ -50,18 +50,18 @@ def until_watched(socket, name):
             return
 
 
-def http_asker(floor):
-    client = triton_http.InferenceServerClient(f"127.0.0.1:{floor.http}", network_timeout=20, connection_timeout=20)
+def http_asker(cluster):
+    client = triton_http.InferenceServerClient(f"127.0.0.1:{cluster.http}", network_timeout=20, connection_timeout=20)
     return lambda: client.infer("add", tensors(triton_http)).as_numpy("sum").item()
 
 
-def grpc_asker(floor):
-    client = triton_grpc.InferenceServerClient(f"127.0.0.1:{floor.grpc}")
+def grpc_asker(cluster):
+    client = triton_grpc.InferenceServerClient(f"127.0.0.1:{cluster.grpc}")
     return lambda: client.infer("add", tensors(triton_grpc), client_timeout=20).as_numpy("sum").item()
 
 
-def socket_asker(floor):
-    socket = connect(f"ws://127.0.0.1:{floor.http}/rpc/ws").__enter__()
+def socket_asker(cluster):
+    socket = connect(f"ws://127.0.0.1:{cluster.http}/rpc/ws").__enter__()
     inputs = [{"name": n, "datatype": "FP32", "shape": [1], "data": [v]} for n, v in (("a", 1), ("b", 2))]
 
     def ask():

@@ -70,13 +70,13 @@ def test_the_async_client(http, nodes):
     asyncio.run(run())
 
 
-def test_keys_have_their_errors(floor, client, nodes):
+def test_keys_have_their_errors(cluster, client, nodes):
     if nodes == 3:  # Later the door has been asked with too many keys that it did not know yet.
         unknown = client.with_options(api_key="lsk_0123456789abcdef_" + "A" * 43)
         with pytest.raises(openai.AuthenticationError) as refused:
             unknown.models.list()
         assert refused.value.code == "invalid_api_key"
-    scoped = client.with_options(api_key=floor.key("--name", f"texts-{nodes}", "--model", "embed"))
+    scoped = client.with_options(api_key=cluster.key("--name", f"texts-{nodes}", "--model", "embed"))
     assert [model.id for model in scoped.models.list()] == ["embed"]
     with pytest.raises(openai.PermissionDeniedError):
         scoped.models.retrieve("add")

@@ -10,7 +10,7 @@ import tritonclient.grpc as triton_grpc
 import tritonclient.http as triton
 import tritonclient.http.aio as triton_aio
 import tritonclient.http.auth as triton_auth
-from floor import METADATA
+from cluster import METADATA
 from tensors import ONLY_BINARY, VALUES, same
 from tritonclient.utils import InferenceServerException, shared_memory
 
@@ -236,8 +236,8 @@ def test_what_is_wrong_is_said(client):
     assert refused.value.status() == "400"
 
 
-def test_the_repository(floor, http, nodes):
-    key = {"X-Api-Key": floor.key("--name", f"loader-{nodes}", "--method", "models.*")}
+def test_the_repository(cluster, http, nodes):
+    key = {"X-Api-Key": cluster.key("--name", f"loader-{nodes}", "--method", "models.*")}
     with triton.InferenceServerClient(http) as client:
         index = {row["name"]: row for row in client.get_model_repository_index()}
         assert index["add"]["state"] == "READY" and index["add"]["version"] == "1"

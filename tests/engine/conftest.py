@@ -1,19 +1,20 @@
-"""Three servers for all tests, with all their data; what a test kills, it starts again."""
+"""Three servers for all tests, with all their data."""
 
 import pytest
-from line import Line
-from servers import Servers
+from cluster import JobCluster
+from servers import NatsCluster
 
 
 @pytest.fixture(scope="session")
 def servers(tmp_path_factory):
-    servers = Servers(tmp_path_factory.mktemp("nats"))
-    yield servers
-    servers.close()
+    with NatsCluster(tmp_path_factory.mktemp("nats")) as servers:
+        yield servers
 
 
 @pytest.fixture
-def line(tmp_path, servers):
-    line = Line(tmp_path, servers.urls)
-    yield line
-    line.close()
+def cluster(tmp_path, servers):
+    # Also those that an earlier test killed, so that its failure stays its own.
+    servers.start()
+    with JobCluster(tmp_path, servers.urls) as cluster:
+        cluster.start()
+        yield cluster

@@ -1,93 +1,56 @@
 """NATS servers on loopback, which can be killed and started again with what is on their disks."""
 
 import pathlib
-import signal
-import subprocess
 import sys
 
-from line import PATIENCE_S, free_port, get, until
+from harness import Process, ProcessGroup, fetch, free_port
 
-BIN = pathlib.Path(sys.prefix)
-# Another port each: the client's, that for the other servers, that for whoever asks how it is.
-PORTS = ["client", "cluster", "monitor"]
+NATS = pathlib.Path(sys.prefix) / "bin/nats-server"
+OLD_NATS = pathlib.Path(sys.prefix) / "old/bin/nats-server"
 
 
-class Servers:
-    """Some that keep copies for each other, and flush every write."""
+class NatsServer(Process):
+    """A server that flushes every write. `routes` has the cluster address of each server, by name."""
 
-    def __init__(self, home, names="abc", binary=BIN / "bin/nats-server", settings=()):
-        self.home = pathlib.Path(home)
-        self.settings = settings
-        self.binary = binary
-        self.ports = {name: {port: free_port() for port in PORTS} for name in names}
-        self.processes = {}
-        for name in names:
-            self.start(name)
-        until(lambda: all(self.works(name) for name in names), self.logs)
-
-    @property
-    def urls(self):
-        return [f"nats://127.0.0.1:{ports['client']}" for ports in self.ports.values()]
-
-    def start(self, name):
-        ports = self.ports[name]
+    def __init__(self, home, name, routes, binary, settings):
+        super().__init__(home / f"{name}.log")
+        self.client, self.monitor = f"127.0.0.1:{free_port()}", f"127.0.0.1:{free_port()}"
+        self.binary, self.config = binary, home / f"{name}.conf"
         lines = [
-            f"server_name: {name}", f"listen: 127.0.0.1:{ports['client']}", f"http: 127.0.0.1:{ports['monitor']}",
-            f'jetstream {{ store_dir: "{self.home}/{name}", sync_interval: always }}', *self.settings,
+            f"server_name: {name}", f"listen: {self.client}", f"http: {self.monitor}",
+            f'jetstream {{ store_dir: "{home}/{name}", sync_interval: always }}', *settings,
         ]  # fmt: skip
-        if len(self.ports) > 1:
-            routes = ", ".join(f"nats://127.0.0.1:{other['cluster']}" for other in self.ports.values())
-            lines.append(f"cluster {{ name: plant, listen: 127.0.0.1:{ports['cluster']}, routes: [{routes}] }}")
-        settings = self.home / f"{name}.conf"
-        settings.write_text("\n".join(lines) + "\n")
-        with open(self.home / f"{name}.log", "a") as log:
-            command = [self.binary, "-c", settings]
-            self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True)
+        if len(routes) > 1:
+            urls = ", ".join(f"nats://{route}" for route in routes.values())
+            lines.append(f"cluster {{ name: plant, listen: {routes[name]}, routes: [{urls}] }}")
+        self.config.write_text("\n".join(lines) + "\n")
 
-    def works(self, name):
-        return get(self.ports[name]["monitor"], "/healthz") is not None
+    def command_line(self):
+        return [self.binary, "-c", self.config]
+
+    def is_ready(self):
+        return fetch(self.monitor, "/healthz")
+
+
+class NatsCluster(ProcessGroup[NatsServer]):
+    """Servers that replicate to each other."""
+
+    def __init__(self, home, names="abc", binary=NATS, settings=()):
+        routes = {name: f"127.0.0.1:{free_port()}" for name in names}
+        super().__init__({name: NatsServer(home, name, routes, binary, settings) for name in names})
+        self.urls = [f"nats://{server.client}" for server in self.processes.values()]
+
+    def start(self):
+        """Starts the servers that do not run, and waits for all: none is ready without a majority."""
+        for server in [server if server.popen else server.spawn() for server in self.processes.values()]:
+            server.start()
 
     def leader(self):
-        """Who leads the stream with the jobs."""
-        for ports in self.ports.values():
-            text = get(ports["monitor"], "/jsz?streams=true&accounts=true") or b""
-            if b'"leader":' in text.replace(b" ", b""):
-                found = [stream for stream in streams(text) if stream["name"].startswith("lineside-jobs-")]
-                if found and found[0].get("cluster", {}).get("leader"):
-                    return found[0]["cluster"]["leader"]
+        """The name of the server that leads the stream with the jobs."""
+        for server in self.running():
+            response = fetch(server.monitor, "/jsz?streams=true&accounts=true")
+            for account in (response and response.json().get("account_details")) or []:
+                for stream in account.get("stream_detail") or []:
+                    if stream["name"].startswith("lineside-jobs-") and stream.get("cluster", {}).get("leader"):
+                        return stream["cluster"]["leader"]
         return None
-
-    def kill(self, name):
-        process = self.processes.pop(name)
-        process.send_signal(signal.SIGKILL)
-        process.wait()
-
-    def close(self):
-        for process in self.processes.values():
-            process.send_signal(signal.SIGTERM)
-        for process in self.processes.values():
-            try:
-                process.wait(timeout=PATIENCE_S)
-            except subprocess.TimeoutExpired:
-                process.kill()
-
-    def logs(self):
-        return "\n".join(path.read_text()[-2000:] for path in sorted(self.home.glob("*.log")))
-
-
-def certificate(home):
-    """A certificate for this machine that vouches for itself, and its key."""
-    command = [
-        "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-days", "30",
-        "-subj", "/CN=nats", "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE",
-        "-out", home / "nats.pem", "-keyout", home / "nats.key",
-    ]  # fmt: skip
-    subprocess.run(command, check=True, capture_output=True)
-    return home / "nats.pem", home / "nats.key"
-
-
-def streams(text):
-    import json
-
-    accounts = json.loads(text).get("account_details") or []
-    return [stream for account in accounts for stream in account.get("stream_detail") or []]

@@ -1,17 +1,14 @@
 """What the exporters write serves as it is, and generates what their makers' libraries do."""
 
-import contextlib
-import json
 import subprocess
 import sys
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 import huggingface_hub
 import onnxruntime_genai
 import pytest
 import transformers
-from wire import Node
+from harness import Member
 
 CHAT = "HuggingFaceTB/SmolLM2-135M-Instruct"
 # With learnt positions, and without a chat template.
@@ -33,13 +30,12 @@ def export(home, module, *arguments):
 
 
 def ask(node, route, **request):
-    body = json.dumps({"model": "exported", "max_tokens": TOKENS, "temperature": 0} | request).encode()
-    with urllib.request.urlopen(f"http://127.0.0.1:{node.http}/v1/{route}", body, timeout=60) as answer:
-        return json.load(answer)["choices"][0]
+    return node.call(f"/v1/{route}", {"model": "exported", "max_tokens": TOKENS, "temperature": 0} | request)["choices"][0]
 
 
 def assert_serves(home, expected, chats):
-    with contextlib.closing(Node(home, home / "models")) as node, ThreadPoolExecutor() as callers:
+    with Member(home, models=home / "models") as node, ThreadPoolExecutor() as callers:
+        node.wait_for_models(["exported"])
         assert list(callers.map(lambda prompt: ask(node, "completions", prompt=prompt)["text"], PROMPTS)) == expected
         if chats:
             question = [{"role": "user", "content": "What is the capital of France?"}]

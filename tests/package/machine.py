@@ -6,17 +6,14 @@ import os
 import pathlib
 import shutil
 import subprocess
-import time
-import urllib.request
-from collections.abc import Callable
-from typing import Any
+
+from harness import fetch, wait_until
 
 HERE = pathlib.Path(__file__).parent
 PACKAGES = HERE.parents[1] / "target/package"
 ARCHIVE = "lineside-{}-*.tar.xz"
 DEBIAN = "lineside_{}_*.deb"
 SAMPLES = HERE.parents[1] / "models/repository"
-PATIENCE_S = 30
 ADD = {
     "inputs": [
         {"name": "a", "datatype": "FP32", "shape": [2], "data": [1, 2]},
@@ -61,9 +58,9 @@ class Machine:
         command = pathlib.Path(f"/proc/{booting.pid}/comm")
         children = pathlib.Path(f"/proc/{booting.pid}/task/{booting.pid}/children")
         # Before it becomes `unshare`, the script has short-lived children of its own.
-        eventually(lambda: command.read_text() == "unshare\n" and children.read_text().strip())
+        wait_until(lambda: command.read_text() == "unshare\n" and children.read_text().strip())
         self.pid = int(children.read_text())
-        eventually(lambda: self.tries("systemctl is-active machine.target"))
+        wait_until(lambda: self.tries("systemctl is-active machine.target"))
         ip("link", "add", "eth0", "netns", str(self.pid), "type", "veth", "peer", "name", f"to-{name}")
         ip("link", "set", f"to-{name}", "master", "lan", "up")
         self.run(f"ip address add {address}/24 dev eth0 && ip link set eth0 up")
@@ -110,19 +107,8 @@ class Machine:
 
     def add(self) -> list[float]:
         """What the model `add` makes of [1, 2] and [3, 4], asked over the network once it is loaded."""
-        url = f"http://{self.address}:8080/v2/models/add/infer"
-        answers: list[Any] = []
-
-        def answer() -> bool:
-            try:
-                with urllib.request.urlopen(url, json.dumps(ADD).encode(), timeout=5) as answer:
-                    answers.append(json.load(answer))
-            except OSError:
-                return False
-            return True
-
-        eventually(answer, self.log)
-        data: list[float] = answers[0]["outputs"][0]["data"]
+        response = wait_until(lambda: fetch(f"{self.address}:8080", "/v2/models/add/infer", ADD), self.log)
+        data: list[float] = response.json()["outputs"][0]["data"]
         return data
 
     def alive(self) -> int:
@@ -155,14 +141,6 @@ def differs(there: pathlib.Path, here: pathlib.Path) -> bool:
     if there.is_symlink() or here.is_symlink():
         return not (there.is_symlink() and here.is_symlink() and there.readlink() == here.readlink())
     return not (there.is_file() and here.is_file() and filecmp.cmp(there, here, shallow=False))
-
-
-def eventually(state: Callable[[], object], story: Callable[[], str] = str) -> None:
-    """Waits until the state is there."""
-    deadline = time.monotonic() + PATIENCE_S
-    while not state():
-        assert time.monotonic() < deadline, f"not within {PATIENCE_S} s\n{story()}"
-        time.sleep(0.05)
 
 
 def told(command: list[object], surroundings: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:

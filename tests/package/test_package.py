@@ -6,7 +6,8 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
-from machine import ARCHIVE, DEBIAN, HERE, PACKAGES, Network, eventually, told
+from harness import wait_until
+from machine import ARCHIVE, DEBIAN, HERE, PACKAGES, Network, told
 
 OLD = os.environ["OLD"]
 NEW = os.environ["NEW"]
@@ -94,7 +95,7 @@ def test_machines_are_rolled_out_one_after_the_other(network: Network, tmp_path:
     assert refused.returncode == 1 and "stopped at north" in refused.stderr and "--new-cluster" in refused.stderr
     done = network.rollout("--new-cluster", old, names)
     assert done.returncode == 0, done.stdout + done.stderr
-    eventually(lambda: [machine.alive() for machine in machines] == [3, 3, 3])
+    wait_until(lambda: [machine.alive() for machine in machines] == [3, 3, 3])
 
     # One refuses the new release: those behind it keep the old one, and go on.
     _, south, east = machines
@@ -109,7 +110,7 @@ def test_machines_are_rolled_out_one_after_the_other(network: Network, tmp_path:
     done = network.rollout(new, names)
     assert done.returncode == 0, done.stdout + done.stderr
     assert [machine.process() == process for machine, process in zip(machines, before, strict=False)] == [True, False, False]
-    eventually(lambda: east.alive() == 3)
+    wait_until(lambda: east.alive() == 3)
 
 
 def test_what_cannot_be_installed_changes_nothing(network: Network) -> None:

@@ -1,23 +1,18 @@
 """One node that serves every real model, and Python's ONNX Runtime beside it."""
 
-import pathlib
-import sys
-
 import numpy
 import onnxruntime
 import pytest
-
-ROOT = pathlib.Path(__file__).resolve().parents[2]
-sys.path.insert(0, str(ROOT / "tests/compat"))
-
-from wire import Node  # noqa: E402  # Found by the path above.
+from harness import ROOT
+from wire import Node
 
 
 @pytest.fixture(scope="session")
 def node(tmp_path_factory):
-    node = Node(tmp_path_factory.mktemp("node"), ROOT / "models/real")
-    yield node
-    node.close()
+    models = ROOT / "models/real"
+    with Node(tmp_path_factory.mktemp("node"), models=models) as node:
+        node.wait_for_models(path.name for path in models.iterdir() if path.is_dir())
+        yield node
 
 
 @pytest.fixture(scope="session")

@@ -1,10 +1,7 @@
 """llama.cpp as a judge of texts: its own server, in this process."""
 
-import json
-import urllib.request
-
 import xllamacpp
-from floor import PATIENCE_S, free_port
+from harness import free_port, request
 
 CONTEXT = 2048
 
@@ -23,10 +20,9 @@ class Llama:
         self.server = xllamacpp.Server(parameters)
 
     def post(self, path, document):
-        content = {"Content-Type": "application/json"}
-        request = urllib.request.Request(f"http://127.0.0.1:{self.port}{path}", json.dumps(document).encode(), content)
-        with urllib.request.urlopen(request, timeout=PATIENCE_S) as answer:
-            return json.load(answer)
+        response = request(f"127.0.0.1:{self.port}", "POST", path, document, {"Content-Type": "application/json"})
+        assert response.status == 200, response
+        return response.json()
 
     def tokens(self, text):
         return self.post("/tokenize", {"content": text, "add_special": True, "parse_special": True})["tokens"]

@@ -1,15 +1,12 @@
 """GGUF files, served by a node as they are, give the tokens and the probabilities that llama.cpp gives."""
 
-import json
 import random as chance
-import urllib.request
 
 import gguf_files
 import pytest
-from conftest import ROOT
 from gguf_files import FORMS
+from harness import ROOT, Member
 from llama import Llama
-from wire import Node
 
 # Kinds of files: what they are written with, and how far a logarithm of a probability may be from llama.cpp's. Whole numbers
 # are multiplied in another order and with other roundings there, which random weights magnify.
@@ -53,18 +50,15 @@ def line(tmp_path_factory):
     models.mkdir()
     for name, (options, _) in KINDS.items():
         gguf_files.write(models / f"{name}.gguf", **options)
-    node = Node(home, models)
-    node.wait(KINDS)
-    yield node, models
-    node.close()
+    with Member(home, models=models) as node:
+        node.wait_for_models(KINDS)
+        yield node, models
 
 
 def following(node, model, text):
     """How many tokens the text has, and the likeliest ones behind it."""
     asked = {"model": model, "prompt": text, "max_tokens": 1, "temperature": 0, "logprobs": 5}
-    address = f"http://127.0.0.1:{node.http}/v1/completions"
-    with urllib.request.urlopen(urllib.request.Request(address, json.dumps(asked).encode())) as answer:
-        answer = json.load(answer)
+    answer = node.call("/v1/completions", asked)
     told = answer["choices"][0]["logprobs"] or {"top_logprobs": [{}]}
     return answer["usage"]["prompt_tokens"], told["top_logprobs"][0]
 
@@ -98,9 +92,7 @@ def test_a_file_of_each_kind_is_understood_as_by_llama_cpp(line, kind):
 def test_a_conversation_begins_as_in_llama_cpp(line, kind):
     node, models = line
     chat = {"model": kind, "messages": [{"role": "user", "content": "a weld"}], "max_tokens": 1}
-    request = urllib.request.Request(f"http://127.0.0.1:{node.http}/v1/chat/completions", json.dumps(chat).encode())
-    with urllib.request.urlopen(request) as answer:
-        length = json.load(answer)["usage"]["prompt_tokens"]
+    length = node.call("/v1/chat/completions", chat)["usage"]["prompt_tokens"]
     # Its template has no mark for the beginning, and the tokenizers of some models want one.
     theirs = Llama(models / f"{kind}.gguf").post("/v1/chat/completions", chat)
     assert length == theirs["usage"]["prompt_tokens"]

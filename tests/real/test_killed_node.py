@@ -3,8 +3,6 @@
 import json
 import pathlib
 import re
-import shutil
-import subprocess
 import tempfile
 import threading
 import urllib.request
@@ -12,8 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy
 import pytest
-from conftest import ROOT
-from floor import BINARY, PATIENCE_S, Floor, free_port, get, rpc, surroundings
+from harness import ROOT, TIMEOUT_S, Cluster
 from tokenizers import Tokenizer
 
 MODEL = "smollm2"
@@ -40,48 +37,11 @@ texts_max = 16
 """
 
 
-class Line(Floor):
-    """A gateway, `press`, and three nodes with the model."""
-
-    def __init__(self, home):
-        self.home, self.http, self.processes = pathlib.Path(home), free_port(), {}
-        self.models = self.home / "models"
-
-    def open(self):
-        shutil.copytree(FILES, self.models / MODEL)
-        (self.models / MODEL / "model.toml").write_text(SETTINGS)
-        self.launch("press", "gateway", "--http", f"127.0.0.1:{self.http}")
-        self.until(lambda: get(self.http, "/livez") is not None, self.processes["press"])
-        for name in NODES:
-            self.launch(name, "node", "--models", self.models, "--join", self.token())
-        # Each of them tries and loads 200 MB, on the same cores.
-        self.until(lambda: self.serving() == set(NODES), patience=3 * PATIENCE_S)
-
-    def launch(self, name, role, *arguments):
-        arguments = (*arguments, "--data-dir", self.home / name, "--listen", f"127.0.0.1:{free_port()}", "--no-mdns")
-        with open(self.home / f"{name}.log", "w") as log:
-            self.processes[name] = subprocess.Popen(
-                [BINARY, role, "--name", name, *arguments],
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                env=surroundings(),
-                start_new_session=True,
-            )
-
-    def members(self):
-        return (rpc(self.http, "cluster.members") or {"members": []})["members"]
-
-    def serving(self):
-        models = {row["name"]: (row.get("member") or {}).get("models", []) for row in self.members()}
-        return {name for name, served in models.items() if any(model["state"] == "READY" for model in served)}
-
-    def name_of(self, node):
-        return next(row["name"] for row in self.members() if row["node"] == node)
-
-    def further_tries(self):
-        """How often the gateway asked another node for a text that it had asked for before."""
-        tries = re.findall(r'^lineside_tries_total{why="(\w+)"} (\d+)', get(self.http, "/metrics").decode(), re.MULTILINE)
-        return sum(int(count) for why, count in tries if why != "first")
+def further_tries(cluster):
+    """How often the gateway asked another node for a text that it had asked for before."""
+    metrics = cluster.founder.fetch("/metrics").body.decode()
+    tries = re.findall(r'^lineside_tries_total{why="(\w+)"} (\d+)', metrics, re.MULTILINE)
+    return sum(int(count) for why, count in tries if why != "first")
 
 
 class Text:
@@ -94,8 +54,8 @@ class Text:
 
     def read(self, http, prompt):
         asked = {"model": MODEL, "prompt": prompt, "max_tokens": TOKENS, "temperature": 0, "logprobs": 0, "stream": True}
-        request = urllib.request.Request(f"http://127.0.0.1:{http}/v1/completions", json.dumps(asked).encode())
-        with urllib.request.urlopen(request, timeout=PATIENCE_S) as answer:
+        request = urllib.request.Request(f"http://{http}/v1/completions", json.dumps(asked).encode())
+        with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:
             self.node = answer.headers["X-Lineside-Node"]
             for line in filter(None, map(bytes.strip, answer)):
                 self.last = line.decode().removeprefix("data: ")
@@ -104,35 +64,38 @@ class Text:
                     self.reason = choice["finish_reason"]
 
     def whole(self):
-        self.reader.join(2 * PATIENCE_S)
+        self.reader.join(2 * TIMEOUT_S)
         assert self.last == "[DONE]" and self.reason in ("length", "stop"), self.last
         assert self.reason == "stop" or len(self.tokens) == TOKENS
         return self
 
 
 @pytest.fixture
-def line():
-    with tempfile.TemporaryDirectory() as home:
-        line = Line(home)
-        try:
-            line.open()
-            yield line
-        finally:
-            line.close()
+def cluster():
+    """A gateway, `press`, and three nodes with the model. Its files are large, and pytest would keep them."""
+    with tempfile.TemporaryDirectory() as home, Cluster(pathlib.Path(home), [MODEL]) as cluster:
+        (cluster.models / MODEL / "model.toml").write_text(SETTINGS)
+        cluster.add("press", "gateway")
+        for name in NODES:
+            cluster.add(name, "node")
+        # Each of them tries and loads 200 MB, on the same cores.
+        cluster.wait_until(lambda: cluster.serving(MODEL) == set(NODES), 3 * TIMEOUT_S)
+        yield cluster
 
 
-def test_texts_of_a_killed_node_go_on_as_the_model_writes_them(line, judge, capsys):
-    undisturbed = [text.whole() for text in [Text(line.http, prompt) for prompt in PROMPTS]]
+def test_texts_of_a_killed_node_go_on_as_the_model_writes_them(cluster, judge, capsys):
+    undisturbed = [text.whole() for text in [Text(cluster.founder.http, prompt) for prompt in PROMPTS]]
 
-    texts = [Text(line.http, prompt) for prompt in PROMPTS]
-    line.until(lambda: all(len(text.tokens) >= 3 for text in texts))
+    texts = [Text(cluster.founder.http, prompt) for prompt in PROMPTS]
+    cluster.wait_until(lambda: all(len(text.tokens) >= 3 for text in texts))
     # Whose text has the farthest to go.
-    killed, tries = line.name_of(min(texts, key=lambda text: len(text.tokens)).node), line.further_tries()
+    node, tries = min(texts, key=lambda text: len(text.tokens)).node, further_tries(cluster)
+    killed = next(row["name"] for row in cluster.members() if row["node"] == node)
     begun = [len(text.tokens) for text in texts]
-    line.kill(killed)
+    cluster[killed].kill()
     for text, before, alone in zip(texts, begun, undisturbed, strict=True):
         assert text.whole().tokens[:before] == alone.tokens[:before]
-    moved = line.further_tries() - tries
+    moved = further_tries(cluster) - tries
     assert moved > 0, f"{killed} had written its texts to their ends"
 
     tokens, is_written = numbers(texts)

@@ -1,13 +1,11 @@
 """Every real model gives, through a node, the very bytes that Python's ONNX Runtime gives."""
 
-import json
 import re
-import urllib.request
 
 import numpy
 import onnxruntime
 import pytest
-from conftest import ROOT
+from harness import ROOT
 
 ROUNDS = 3
 
@@ -56,7 +54,7 @@ def test_the_judge_is_of_the_library_that_nodes_install():
 
 def test_every_fetched_model_is_served(node):
     for model in [*INPUTS, "voice-activity"]:
-        assert node.document(f"/v2/models/{model}")["name"] == model
+        assert node.fetch(f"/v2/models/{model}").json()["name"] == model
 
 
 @pytest.mark.parametrize("model", INPUTS)
@@ -68,9 +66,8 @@ def test_answers_are_the_same_bit_for_bit(node, judge, random, model):
 
 def test_sentences_that_mean_the_same_lie_together(node):
     texts = ["The bearing is overheating.", "A bearing gets too hot.", "Lunch is served at noon."]
-    asked = json.dumps({"model": "sentences", "input": texts}).encode()
-    with urllib.request.urlopen(f"http://127.0.0.1:{node.http}/v1/embeddings", asked, timeout=60) as answer:
-        hot, warm, lunch = (numpy.array(item["embedding"]) for item in json.load(answer)["data"])
+    response = node.call("/v1/embeddings", {"model": "sentences", "input": texts})
+    hot, warm, lunch = (numpy.array(item["embedding"]) for item in response["data"])
     assert hot @ warm > 0.7 and hot @ lunch < 0.2
 
 

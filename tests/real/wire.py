@@ -1,38 +1,15 @@
 """A node as a process of its own, asked in the protocol's binary form: bytes in, bytes out."""
 
 import json
-import signal
-import subprocess
-import time
-import urllib.request
 
 import numpy
-from floor import BINARY, PATIENCE_S, free_port, get, surroundings
+from harness import Member
 
 TYPES = {"float32": "FP32", "int32": "INT32", "int64": "INT64", "bool": "BOOL", "float64": "FP64"}
 BACK = {name: numpy.dtype(kind) for kind, name in TYPES.items()}
 
 
-class Node:
-    def __init__(self, home, models, **settings):
-        """`settings` are environment variables."""
-        self.http = free_port()
-        arguments = ["up", "--data-dir", home / "data", "--models", models, "--no-mdns"]
-        arguments += ["--listen", f"127.0.0.1:{free_port()}", "--http", f"127.0.0.1:{self.http}"]
-        self.log = home / "log"
-        with open(self.log, "w") as log:
-            self.process = subprocess.Popen(
-                [BINARY, *arguments], stdout=log, stderr=subprocess.STDOUT, env=surroundings() | settings, start_new_session=True
-            )
-        self.wait([path.name for path in models.iterdir() if path.is_dir()])
-
-    def wait(self, models):
-        """Until every model of the repository serves."""
-        deadline = time.monotonic() + 3 * PATIENCE_S
-        while any(get(self.http, f"/v2/models/{model}/ready") is None for model in models):
-            assert self.process.poll() is None and time.monotonic() < deadline, self.log.read_text()[-4000:]
-            time.sleep(0.1)
-
+class Node(Member):
     def infer(self, model, inputs, parameters=None, outputs=None):
         """The outputs by name."""
         tensors, raw = [], b""
@@ -46,13 +23,10 @@ class Node:
         if outputs:
             document["outputs"] = [{"name": name} for name in outputs]
         head = json.dumps(document).encode()
-        request = urllib.request.Request(
-            f"http://127.0.0.1:{self.http}/v2/models/{model}/infer",
-            head + raw,
-            {"Inference-Header-Content-Length": str(len(head)), "Content-Type": "application/octet-stream"},
-        )
-        with urllib.request.urlopen(request, timeout=PATIENCE_S) as answer:
-            body, length = answer.read(), answer.headers.get("Inference-Header-Content-Length")
+        headers = {"Inference-Header-Content-Length": str(len(head)), "Content-Type": "application/octet-stream"}
+        response = self.post(f"/v2/models/{model}/infer", head + raw, headers)
+        assert response.status == 200, response
+        body, length = response.body, response.headers.get("inference-header-content-length")
         head = json.loads(body[: int(length)] if length else body)
         given, at = {}, int(length or 0)
         for output in head["outputs"]:
@@ -60,16 +34,6 @@ class Node:
             given[output["name"]] = decoded(output, body[at : at + size])
             at += size
         return given
-
-    def document(self, path):
-        return json.loads(get(self.http, path))
-
-    def close(self):
-        self.process.send_signal(signal.SIGTERM)
-        try:
-            self.process.wait(timeout=PATIENCE_S)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
 
 
 def decoded(output, raw):

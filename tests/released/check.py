@@ -6,7 +6,7 @@ from pathlib import Path
 import command_line
 import data_directory
 import http_api
-from member import Product, StartError
+from product import Product, StartError
 from report import Report
 
 

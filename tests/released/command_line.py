@@ -3,7 +3,7 @@
 import re
 from concurrent.futures import ThreadPoolExecutor
 
-from member import Product
+from product import Product
 from report import Report, names
 
 # Values to try for a flag of which only the help is known.

@@ -5,7 +5,8 @@ import shutil
 import socket
 import ssl
 
-from member import Member, Product, Request, until
+from harness import poll
+from product import Product, ReleasedMember, Request
 from report import Report
 
 SERVED = {("add", "1"), ("color", "1"), ("embed", "1"), ("short", "1"), ("vibration", "1"), ("vibration", "3")}
@@ -62,25 +63,25 @@ def check_settings(report: Report, product: Product) -> None:
             report.check(same, f"the setting {section}.{key} is {released['value']!r}", f"it is {value!r}")
 
 
-def check_identity(report: Report, product: Product, member: Member) -> None:
+def check_identity(report: Report, product: Product, member: ReleasedMember) -> None:
     released = json.loads((product.root / "identity.json").read_text())["identity"]
     now = product.certificate(product.data / "identity")
-    report.check(member.node == released["node"], "the member has its node id", member.node)
+    report.check(member.address["node"] == released["node"], "the member has its node id", member.address["node"])
     for key in ("cluster", "node", "role", "subject"):
         report.check(now[key] == released[key], f"its identity has the {key} {released[key]}", now[key])
     # It does not answer while it loads its models.
-    row = until(lambda: product.members().get("press"), 60) or {"member": {"cordoned": False}, "state": "unknown"}
+    row = poll(lambda: product.members().get("press"), 60) or {"member": {"cordoned": False}, "state": "unknown"}
     report.check(row["member"]["cordoned"], "the member is still cordoned", row["state"])
     outcome = product.call("undrain", "press")
     report.check(outcome.code == 0, "`lineside undrain` gives it work again", outcome.errors)
-    ready = until(lambda: member.get("/readyz").status == 200, 60)
+    ready = poll(lambda: member.get("/readyz").status == 200, 60)
     report.check(ready, "it is ready then", member.get("/readyz").body)
     models = product.call("models", "-o", "json").json()
     serving = {(model["name"], model["version"]) for model in models if model["state"] == "READY"}
     report.check(serving >= SERVED, "all models serve", serving)
 
 
-def check_https(report: Report, product: Product, member: Member) -> None:
+def check_https(report: Report, product: Product, member: ReleasedMember) -> None:
     context = ssl.create_default_context(cadata=product.call("certs", "ca").out)
     if product.days_later:
         # X509_V_FLAG_NO_CHECK_TIME, which Python does not name: its clock is not lineside's.
@@ -94,10 +95,10 @@ def check_https(report: Report, product: Product, member: Member) -> None:
             errors.append(error)
             return False
 
-    report.check(until(answers), "HTTPS is served with the authority's certificate", errors[-1:])
+    report.check(poll(answers), "HTTPS is served with the authority's certificate", errors[-1:])
 
 
-def check_stored(report: Report, product: Product, member: Member) -> None:
+def check_stored(report: Report, product: Product, member: ReleasedMember) -> None:
     """Keys, revocations and clients are as they were, or over where their time is."""
     keys = {key["name"]: key for key in product.call("keys", "list", "-o", "json").json()}
     wanted = 200 if product.now() < keys["year"]["expires"] else 401
@@ -107,13 +108,13 @@ def check_stored(report: Report, product: Product, member: Member) -> None:
     report.check(weld["state"] == "revoked", "weld's certificate is revoked, or over", weld)
     trust = product.call("certs", "show", "-o", "json").json()["trust"]
     report.check(trust["revoked_nodes"] == 1, "one node is revoked for good", trust)
-    outcome = product.run("members", "--identity", str(product.root / "weld/identity"), "--connect", member.members)
+    outcome = product.run("members", "--identity", str(product.root / "weld/identity"), "--connect", member.address["members"])
     report.check(outcome.code != 0, "the revoked member is not let in")
     check_clients(report, product, member)
 
 
-def check_clients(report: Report, product: Product, member: Member) -> None:
-    infer = ["infer", "add", "-i", "a=[1]", "-i", "b=[2]", "--connect", member.members, "--identity"]
+def check_clients(report: Report, product: Product, member: ReleasedMember) -> None:
+    infer = ["infer", "add", "-i", "a=[1]", "-i", "b=[2]", "--connect", member.address["members"], "--identity"]
     outcome = product.run(*infer, str(product.root / "client"))
     if product.now() < product.certificate(product.root / "client")["not_after"]:
         report.check(outcome.code == 0 and "3" in outcome.out, "the client's identity is let in", outcome.errors)
@@ -135,11 +136,11 @@ def check_remembered(report: Report, product: Product, ports: RememberedPorts) -
     ports.remember_again()
     ports.give(port)
     flags = ["--no-mdns", "--name", "paint", "--models", str(product.data / "models"), "--listen", f"127.0.0.1:{port}"]
-    paint = product.start(product.root / "paint", "node", *flags)
+    paint = product.start("paint", "node", *flags)
     try:
         press = product.up()
         try:
-            found = until(lambda: product.members().get("paint", {}).get("state") == "alive", 30)
+            found = poll(lambda: product.members().get("paint", {}).get("state") == "alive", 30)
             report.check(found, "members that were remembered are found again", list(product.members()))
             report.check(paint.stop() == 0, "SIGTERM ends paint with 0")
             report.check(press.stop() == 0, "SIGTERM ends press with 0")

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from member import Member, Request
+from product import ReleasedMember, Request
 from report import Report, alike, names
 
 PATHS = """
@@ -105,7 +105,7 @@ def refusals(add: dict[str, Any]) -> Iterator[Case]:
     yield Case("a scoped key, another model", Request("GET", "/v2/models/embed/ready", key="scoped"))
 
 
-def check_answers(report: Report, member: Member, root: Path) -> None:
+def check_answers(report: Report, member: ReleasedMember, root: Path) -> None:
     for case in cases(root):
         answer = member.ask(case.request)
         kind = answer.headers.get("content-type", "").split(";")[0]
@@ -137,7 +137,7 @@ def compare(report: Report, case: Case, found: dict[str, Any], value: Any) -> No
         report.check(alike(before, value), f"{name}: another answer", f"{value} was {before}")
 
 
-def check_metrics(report: Report, member: Member) -> None:
+def check_metrics(report: Report, member: ReleasedMember) -> None:
     seen: dict[str, list[str]] = report.seen["metrics"]
     for line in member.get("/metrics", key=None).body.decode().splitlines():
         if found := re.match(r"([a-z_]+)(?:\{(.*)\})? ", line):
@@ -148,14 +148,14 @@ def check_metrics(report: Report, member: Member) -> None:
         report.check(has_all, f"the metric {name} has the labels {labels}", seen.get(name, "it is gone"))
 
 
-def check_routes(report: Report, member: Member) -> None:
+def check_routes(report: Report, member: ReleasedMember) -> None:
     paths = member.get("/openapi.json", key=None).json()["paths"]
     report.seen["routes"] = sorted(f"{verb.upper()} {path}" for path, item in paths.items() for verb in item)
     for route in report.released.get("routes", []):
         report.check(route in report.seen["routes"], f"/openapi.json has {route}")
 
 
-def check_web_socket(report: Report, member: Member) -> None:
+def check_web_socket(report: Report, member: ReleasedMember) -> None:
     host, port = member.http.rsplit(":", 1)
     key = base64.b64encode(os.urandom(16)).decode()
     head = [
@@ -179,7 +179,7 @@ def check_web_socket(report: Report, member: Member) -> None:
             report.check(b'"live":true' in line.recv(4096), "/rpc/ws answers")
 
 
-def check_grpc(report: Report, member: Member) -> None:
+def check_grpc(report: Report, member: ReleasedMember) -> None:
     curl = shutil.which("curl")
     if curl is None or b"HTTP2" not in subprocess.run([curl, "-V"], capture_output=True).stdout:
         report.left_out("gRPC", "there is no curl with HTTP/2")
@@ -187,7 +187,7 @@ def check_grpc(report: Report, member: Member) -> None:
     headers = ["content-type: application/grpc", "te: trailers", f"x-api-key: {member.keys['full']}"]
     options = ["-sv", "--http2-prior-knowledge", "--data-binary", "@-", "-o", os.devnull]
     options += [part for header in headers for part in ("-H", header)]
-    for address in (member.http, member.grpc):
+    for address in (member.http, member.address["grpc"]):
         for method in GRPC_METHODS:
             # An empty message: not compressed, no bytes.
             done = subprocess.run([curl, *options, f"http://{address}/{method}"], input=bytes(5), capture_output=True)

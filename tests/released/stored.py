@@ -11,8 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from harness import Response, poll
 from http_api import infer_body
-from member import Answer, Member, Product, Request, StartError, until
+from product import Product, ReleasedMember, StartError
 from report import Report
 
 RELEASE = "75b7c0f"
@@ -42,11 +43,7 @@ class Stored:
     due: str
 
 
-def post(member: Member, path: str, body: Any, headers: dict[str, str] | None = None) -> Answer:
-    return member.ask(Request("POST", path, body, key=None, headers=headers))
-
-
-def get(member: Member, path: str) -> Answer:
+def get(member: ReleasedMember, path: str) -> Response:
     return member.get(path, key=None)
 
 
@@ -54,41 +51,39 @@ def addition(value: float, size: int = 1) -> dict[str, Any]:
     return infer_body(("a", [size], [value] * size), ("b", [size], [value] * size))
 
 
-def submit(member: Member, body: dict[str, Any], headers: dict[str, str]) -> Answer:
-    return post(member, INFER, body, {"Prefer": "respond-async", **headers})
+def submit(member: ReleasedMember, body: dict[str, Any], headers: dict[str, str]) -> Response:
+    return member.post(INFER, body, {"Prefer": "respond-async", **headers})
 
 
-def reaches(member: Member, path: str, status: str) -> bool:
-    return until(lambda: get(member, path).json().get("status") == status, WAIT_S)
+def reaches(member: ReleasedMember, path: str, status: str) -> bool:
+    return poll(lambda: get(member, path).json().get("status") == status, WAIT_S)
 
 
-def serves(member: Member) -> bool:
-    return until(lambda: post(member, INFER, addition(1)).status == 200, WAIT_S)
+def serves(member: ReleasedMember) -> bool:
+    return poll(lambda: member.post(INFER, addition(1)).status == 200, WAIT_S)
 
 
-def start(product: Product) -> Member:
-    # A member that was killed leaves its address behind.
-    (product.data / "run/address").unlink(missing_ok=True)
-    return product.start(product.data, "up", "--config", str(product.settings))
+def start(product: Product) -> ReleasedMember:
+    return product.start("press", "up", "--config", str(product.settings))
 
 
-def submit_batch(member: Member) -> tuple[str, str]:
+def submit_batch(member: ReleasedMember) -> tuple[str, str]:
     """Uploads a file with one request and starts a batch of it; returns both ids."""
     line = json.dumps({"custom_id": "part-4", "method": "POST", "url": INFER, "body": addition(4)})
     form = (
         '--b\r\nContent-Disposition: form-data; name="purpose"\r\n\r\nbatch\r\n'
         f'--b\r\nContent-Disposition: form-data; name="file"; filename="parts.jsonl"\r\n\r\n{line}\n\r\n--b--\r\n'
     )
-    file = post(member, "/v1/files", form.encode(), {"Content-Type": "multipart/form-data; boundary=b"}).json()["id"]
-    batch = post(member, "/v1/batches", {"input_file_id": file, "endpoint": INFER, "completion_window": "24h"})
+    file = member.post("/v1/files", form.encode(), {"Content-Type": "multipart/form-data; boundary=b"}).json()["id"]
+    batch = member.post("/v1/batches", {"input_file_id": file, "endpoint": INFER, "completion_window": "24h"})
     return file, batch.json()["id"]
 
 
-def store(report: Report, release: Product, member: Member) -> Stored:
+def store(report: Report, release: Product, member: ReleasedMember) -> Stored:
     pushed = release.root / "pushed.toml"
     pushed.write_text("[gateway]\nburst = 4321\n")
     # The commands of the release give up after a second on a busy machine.
-    until(lambda: release.members(), WAIT_S)
+    poll(lambda: release.members(), WAIT_S)
     for command in (
         ["models", "push", str(MODEL), "--name", "sum"],
         ["models", "push", str(MODEL), "--name", "gone"],
@@ -116,7 +111,7 @@ def store(report: Report, release: Product, member: Member) -> Stored:
     return Stored({path: response.body for path, response in responses.items()}, schedule(3600), schedule(3))
 
 
-def check(report: Report, product: Product, member: Member, stored: Stored) -> None:
+def check(report: Report, product: Product, member: ReleasedMember, stored: Stored) -> None:
     report.check(serves(member), "a pushed model serves")
     report.check(get(member, "/v2/models/gone/ready").status != 200, "a removed model stays removed")
     for path, content in stored.contents.items():
