@@ -64,7 +64,8 @@ def test_each_file_has_its_result_beside_it_once(folders, press):
         result = sums / f"{name}{RESULT}"
         press.wait_until(result.exists)
         assert sum_of(result.read_text()) == number + 1
-    press.wait_until((sums / f"slow.json{RESULT}").exists)
+    for name in ["slow.json", "notepad.json", os.fsdecode(b"\xff\n.json"), "report.pdf"]:
+        press.wait_until((sums / f"{name}{RESULT}").exists)
     assert sum_of((sums / f"slow.json{RESULT}").read_text()) == 14
     assert sum_of((sums / f"notepad.json{RESULT}").read_text()) == 2
     with open(os.fsencode(sums) + b"/\xff\n.json" + RESULT.encode()) as odd:
@@ -73,6 +74,7 @@ def test_each_file_has_its_result_beside_it_once(folders, press):
     assert "no picture" in refused["error"], refused
     assert not (sums / f"late.json.part{RESULT}").exists()
     # 199 numbered ones, notepad, the odd name, slow, stuck.
+    press.wait_until(lambda: press.stored() >= 203)
     assert press.stored() == 203 and press.broker("sums")["connected"]
     assert not [name for name in os.listdir(sums) if name.endswith(".tmp")]
 

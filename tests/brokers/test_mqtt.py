@@ -81,8 +81,7 @@ def test_a_thousand_requests_outlive_their_broker(mosquitto, press):
         sender.ask(add(number, 1), answer_to="mes/answers", correlation=b"part-%d" % number)
     press.wait_until(lambda: len(answers()) > REQUESTS // 4)
     mosquitto.kill()
-    time.sleep(2)
-    assert not press.broker("line")["connected"]
+    press.wait_until(lambda: not press.broker("line")["connected"])
     mosquitto.start()
     again_at = time.monotonic() + 10
 

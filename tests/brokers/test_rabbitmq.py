@@ -28,6 +28,7 @@ class Asker(threading.Thread):
     def __init__(self, port, numbers):
         super().__init__(daemon=True)
         self.port, self.missing, self.answers, self.reconnects = port, set(numbers), {}, -1
+        self.broker_killed = threading.Event()
 
     def run(self):
         while self.missing:
@@ -52,6 +53,9 @@ class Asker(threading.Thread):
                     return
                 self.answers[int(properties.correlation_id)] = body
                 self.missing.discard(int(properties.correlation_id))
+                # Otherwise it could read all answers before the test gets to kill the broker.
+                if len(self.answers) == REQUESTS // 2:
+                    self.broker_killed.wait()
                 channel.basic_ack(method.delivery_tag)
                 if not self.missing:
                     return
@@ -62,6 +66,7 @@ def test_a_thousand_requests_outlive_their_broker(rabbitmq, press):
     asker.start()
     press.wait_until(lambda: len(asker.answers) > REQUESTS // 4)
     rabbitmq.kill()
+    asker.broker_killed.set()
     press.wait_until(lambda: not press.broker("mes")["connected"])
     rabbitmq.start()
     asker.join(90)

@@ -41,6 +41,8 @@ class Asker(threading.Thread):
         super().__init__(daemon=True)
         self.server, self.unsent, self.missing = server, sorted(numbers, reverse=True), set(numbers)
         self.answers, self.last = {}, "0"
+        # So many requests stay unsent: otherwise all could be answered before the test gets to kill the server.
+        self.held_back = 10
 
     def run(self):
         while self.missing:
@@ -52,7 +54,7 @@ class Asker(threading.Thread):
     def ask(self):
         with client(self.server) as server:
             while self.missing:
-                for number in reversed(self.unsent[-10:]):
+                for number in reversed(self.unsent[self.held_back :][-10:]):
                     fields = {"id": f"part-{number}", "reply_to": "mes.answers", "body": add(number, 1)}
                     server.xadd(STREAM, fields)
                     self.unsent.pop()
@@ -69,6 +71,7 @@ def test_a_thousand_requests_outlive_their_broker(server, press):
     press.wait_until(lambda: len(asker.answers) > REQUESTS // 4)
     server.kill()
     assert asker.missing, "half way"
+    asker.held_back = 0
     press.wait_until(lambda: not press.broker("mes")["connected"])
     server.start()
     asker.join(90)

@@ -1,6 +1,7 @@
 """Sparkplug B with Mosquitto, and a host that reads and writes it with the code of Eclipse Tahu."""
 
 import json
+import threading
 import time
 
 import paho.mqtt.client as mqtt
@@ -29,8 +30,11 @@ class Host:
         self.client.username_pw_set(USER, PASSWORD)
         self.client.on_connect = lambda client, *_: client.subscribe(f"{GROUP}/#", 1)
         self.client.on_message = self.hear
+        subscribed = threading.Event()
+        self.client.on_subscribe = lambda *_: subscribed.set()
         self.client.connect("127.0.0.1", port)
         self.client.loop_start()
+        assert subscribed.wait(20)
 
     def hear(self, _client, _data, message):
         kind, _node, *device = message.topic.removeprefix(f"{GROUP}/").split("/")
