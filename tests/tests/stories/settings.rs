@@ -174,7 +174,8 @@ async fn a_relayed_revision_that_is_rolled_back_is_reported_until_it_is_correcte
 
 #[tokio::test]
 async fn revisions_reach_a_member_that_joins_after_a_rotation_of_the_ca() {
-    let mut floor = Floor::founded(&["add"], Plan::up("office")).await;
+    // Renewals after a rotation are spread over a share of the lifetime.
+    let mut floor = Floor::founded(&["add"], Plan::up("office").set("certs.member_lifetime", "120s")).await;
     must_push(&floor, "[gateway]\nburst = 9\n", &[]).await;
     floor.authority().rotation_start(SystemTime::now()).unwrap();
     let office = floor.member("office").data().join(IDENTITY_DIRECTORY);
