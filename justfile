@@ -23,7 +23,7 @@ deny:
 
 # The alert rules, against series that they must and must not fire on. Needs promtool (Debian: prometheus).
 alerts:
-    promtool test rules config/alerts.test.yml
+    promtool test rules deploy/config/alerts.test.yml
 
 # All tests that need no extra system package.
 test:
@@ -32,7 +32,7 @@ test:
 # Whole clusters in virtual time, a seed each: as many as you like, e.g. `just simulate 0..100000`.
 simulate seeds="0..20000":
     LINESIDE_SIM_SEEDS={{seeds}} cargo test -p lineside-tests --test simulation whatever -- --nocapture
-    LINESIDE_SIM_SEEDS={{seeds}} cargo test -p lineside-copies --lib whatever
+    LINESIDE_SIM_SEEDS={{seeds}} cargo test -p lineside-distribution --lib whatever
 
 # One of them, told in full.
 simulate-one seed:
@@ -83,9 +83,9 @@ released *args="":
     tests/released/run {{args}}
 
 # Packages for machines without a compiler and without internet, in target/package: an archive with install.sh, and a .deb.
-# Arguments are of package/build, such as `--machine aarch64`.
+# Arguments are of deploy/package/build, such as `--machine aarch64`.
 package *args="":
-    package/build {{args}}
+    deploy/package/build {{args}}
 
 # Installs, uses, upgrades and removes the packages, on machines in namespaces with a systemd of their own. Needs root.
 package-test *args="":
@@ -99,7 +99,7 @@ release:
 
 # The fuzz targets, a minute each. Needs cargo-fuzz and a nightly toolchain.
 fuzz seconds="60":
-    cd fuzz && for target in frame message serve token identity enrolment jsonrpc oip model gguf; do seeds=seeds/$(echo $target | sed s/serve/frame/); mkdir -p corpus/$target && cargo +nightly fuzz run $target corpus/$target $seeds -- -max_total_time={{seconds}} || exit 1; done
+    cd tests/fuzz && for target in frame message serve token identity enrolment jsonrpc oip model gguf; do seeds=seeds/$(echo $target | sed s/serve/frame/); mkdir -p corpus/$target && cargo +nightly fuzz run --fuzz-dir . $target corpus/$target $seeds -- -max_total_time={{seconds}} || exit 1; done
 
 # Fetches published models into models/real, a repository to serve (380 MB). Arguments name some of them.
 models *args="":
@@ -113,7 +113,7 @@ sample-models:
 # Measurements against peers, as ratios: table (all targets in one go), rpc, gateway, forms, engine, generate, jobs, copies, failover, json or start; see docs/reference/benchmarks.md.
 bench what="table" *args="":
     cargo build --profile dist -p lineside -p lineside-bench
-    {{ if what == "generate" { "bench/peers/generate" } else { "target/dist/lineside-bench " + what } }} {{args}}
+    {{ if what == "generate" { "tests/bench/peers/generate" } else { "target/dist/lineside-bench " + what } }} {{args}}
 
 # A cluster on this machine under load, while members and links fail as a seed says; arguments are of `lineside torture`.
 torture minutes="10" *args="":

@@ -1,4 +1,4 @@
-//! The fuzz targets of certificates, tokens and enrolment, on stable: see `fuzz/src/stable.rs`.
+//! The fuzz targets of certificates, tokens and enrolment, on stable: see `tests/fuzz/src/stable.rs`.
 //!
 //! Keys and signatures differ each time they are made, so seeds with certificates are not compared with what would be made
 //! now: they have to be what their names say.
@@ -27,11 +27,11 @@ use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer, pem::PemObject as _};
 use serde::Serialize;
 
 #[expect(unreachable_pub, reason = "the fuzzer has it as a library")]
-#[path = "../../fuzz/src/certs.rs"]
+#[path = "../../tests/fuzz/src/certs.rs"]
 mod certs;
-#[path = "../../fuzz/src/parts.rs"]
+#[path = "../../tests/fuzz/src/parts.rs"]
 mod parts;
-#[path = "../../fuzz/src/stable.rs"]
+#[path = "../../tests/fuzz/src/stable.rs"]
 mod stable;
 
 /// Neighbours that each target tries: a second or two in an unoptimised build.
@@ -63,7 +63,7 @@ fn the_seeds_of_tokens_are_the_lines_that_people_paste() {
         assert_eq!(
             there.get(&name),
             Some(&bytes),
-            "fuzz/seeds/token/{name}; {}=1 writes it anew",
+            "tests/fuzz/seeds/token/{name}; {}=1 writes it anew",
             stable::WRITE
         );
         let parsed = str::from_utf8(&bytes).unwrap().parse::<Token>();

@@ -9,13 +9,13 @@ use lineside_certs::{Token, join_server_name};
 use lineside_wire::Role;
 
 const DOCUMENT: &str = include_str!("../../docs/PROTOCOL.md");
-const FRAMES: &str = include_str!("../../wire/tests/samples/frames.md");
+const FRAMES: &str = include_str!("../../common/wire/tests/samples/frames.md");
 
 /// Where the limits of joining are decided.
 const SOURCES: [&str; 5] = [
-    include_str!("../../mesh/src/enrol.rs"),
-    include_str!("../../mesh/src/enrol/answer.rs"),
-    include_str!("../../mesh/src/enrol/tries.rs"),
+    include_str!("../../common/mesh/src/enrol.rs"),
+    include_str!("../../common/mesh/src/enrol/answer.rs"),
+    include_str!("../../common/mesh/src/enrol/tries.rs"),
     include_str!("../src/authority/kinds.rs"),
     include_str!("../src/authority/registry.rs"),
 ];

@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn the_unit_for_systemd_starts_a_member_and_leaves_one_whose_settings_are_wrong() {
-        let unit = include_str!("../../config/lineside.service");
+        let unit = include_str!("../../deploy/config/lineside.service");
         let value = |key: &str| {
             let line = unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
             line.unwrap_or_else(|| panic!("the unit has no {key}"))

@@ -38,7 +38,7 @@
 //! | the network's thread | the process | it is declared down |
 //! | the network's thread hangs | nothing by itself: systemd's watchdog ends the process | it is declared down |
 //!
-//! A member that ends by a defect exits with 1, and the unit in `config/` starts it anew.
+//! A member that ends by a defect exits with 1, and the unit in `deploy/config/` starts it anew.
 //!
 //! `lifecycle::bootstrap` finds out who a member is, `lifecycle::start` lists its parts in the order in which they start,
 //! `lifecycle::background` what runs beside the calls. `lifecycle::stop` ends them in the reverse order: no new work, what

@@ -1,12 +1,12 @@
-//! The fuzz target of a node, on stable: see `fuzz/src/stable.rs`.
+//! The fuzz target of a node, on stable: see `tests/fuzz/src/stable.rs`.
 
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
 #[expect(unreachable_pub, reason = "the fuzzer has it as a library")]
-#[path = "../../fuzz/src/node.rs"]
+#[path = "../../tests/fuzz/src/node.rs"]
 mod node;
 #[expect(dead_code, reason = "these seeds are models")]
-#[path = "../../fuzz/src/stable.rs"]
+#[path = "../../tests/fuzz/src/stable.rs"]
 mod stable;
 
 use lineside_node::fuzzing::{gguf, model};

@@ -46,7 +46,7 @@ class Network:
     def rollout(self, *arguments: object) -> subprocess.CompletedProcess[str]:
         """The script with this network's machines behind `ssh`."""
         surroundings = os.environ | {"PATH": f"{HERE}:{os.environ['PATH']}", "MACHINES": str(self.directory)}
-        return told([HERE.parents[1] / "package/rollout", *arguments], surroundings)
+        return told([HERE.parents[1] / "deploy/package/rollout", *arguments], surroundings)
 
 
 class Machine:

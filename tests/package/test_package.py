@@ -79,7 +79,7 @@ def test_the_package_of_debian_is_as_debian_wants_it() -> None:
 
 
 def test_the_service_may_do_little() -> None:
-    unit = HERE.parents[1] / "config/lineside.service"
+    unit = HERE.parents[1] / "deploy/config/lineside.service"
     command = ["systemd-analyze", "security", "--offline=true", f"--threshold={EXPOSURE_MAX}", "--no-pager", unit]
     done = told(command)
     assert done.returncode == 0, done.stdout

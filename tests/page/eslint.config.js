@@ -24,6 +24,6 @@ export default [
       ],
     },
   },
-  { files: ["gateway/page/*.js"], languageOptions: { globals: globals(browser) } },
+  { files: ["gateway/web/*.js"], languageOptions: { globals: globals(browser) } },
   { files: ["tests/page/*.js"], languageOptions: { globals: globals(node) } },
 ];

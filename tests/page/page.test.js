@@ -362,13 +362,13 @@ test("an update after which images are rejected shows, until it is taken back", 
 
 test("the dashboard and the alerts ask for metrics that there are", async () => {
   const there = await (await fetch(`${cluster.http("press")}/metrics`)).text();
-  for (const file of ["config/grafana.json", "config/alerts.yml"]) {
+  for (const file of ["deploy/config/grafana.json", "deploy/config/alerts.yml"]) {
     const named = readFileSync(join(ROOT, file), "utf8").match(/lineside_\w+/g) ?? [];
     // Only a gateway with HTTPS has a certificate for it.
     const missing = [...new Set(named)].filter((name) => !there.includes(name) && !name.includes("web_certificate"));
     assert.deepEqual(missing, [], file);
   }
-  execFileSync("promtool", ["check", "rules", join(ROOT, "config/alerts.yml")]);
+  execFileSync("promtool", ["check", "rules", join(ROOT, "deploy/config/alerts.yml")]);
 });
 
 test("no page did what none may do", () => assert.deepEqual(faults, []));

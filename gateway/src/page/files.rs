@@ -1,4 +1,4 @@
-//! The files of the page, which are part of the binary: `gateway/page`.
+//! The files of the page, which are part of the binary: `gateway/web`.
 
 use std::{io::Write as _, sync::OnceLock};
 
@@ -25,7 +25,7 @@ const MODULES: &str = "<!-- modules -->";
 
 macro_rules! files {
     ($($name:literal: $media:ident),* $(,)?) => {
-        [$(($name, $media, include_str!(concat!("../../page/", $name)))),*]
+        [$(($name, $media, include_str!(concat!("../../web/", $name)))),*]
     };
 }
 

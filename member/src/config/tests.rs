@@ -241,18 +241,18 @@ fn a_file_that_is_not_there_is_named() {
 
 #[test]
 fn the_sample_file_is_what_the_code_would_write_and_loads_as_the_defaults() {
-    let sample = in_repository("config/lineside.toml");
+    let sample = in_repository("deploy/config/lineside.toml");
     assert_eq!(
         sample,
         show::sample(),
-        "write it anew: lineside config show --default > config/lineside.toml"
+        "write it anew: lineside config show --default > deploy/config/lineside.toml"
     );
     assert_eq!(from_text(&sample).unwrap().config, Config::default());
 }
 
 #[test]
 fn every_other_sample_loads() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../config");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/config");
     let mut samples = 0;
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();

@@ -11,8 +11,8 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use lineside_copies::Manifest;
 use lineside_disk::{self as disk, FileWorkError, FileWorker};
+use lineside_distribution::Manifest;
 use lineside_gateway::{ModelUpload, PushOptions, PushedModel};
 use lineside_mesh::{Destination, Mesh};
 use lineside_node::received_path;

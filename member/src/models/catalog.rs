@@ -9,7 +9,7 @@ use std::{
 };
 
 use lineside_client::{Roster, Standing};
-use lineside_copies::{
+use lineside_distribution::{
     DesiredState, Differences, Inventory, KnownModels, KnownVersion, ListedMember, Manifest, Own, Plan,
     Store, StoredCopy, Wanted, plan,
 };

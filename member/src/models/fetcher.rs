@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use lineside_copies::{Fetch, Manifest, PieceRequest, Store, StoreError, StoredCopy, Wanted};
 use lineside_disk::FileWorker;
+use lineside_distribution::{Fetch, Manifest, PieceRequest, Store, StoreError, StoredCopy, Wanted};
 use lineside_mesh::{Destination, Mesh, Outbound, joined_payloads};
 use lineside_node::yield_to_the_network;
 use lineside_wire::{

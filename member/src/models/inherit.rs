@@ -10,8 +10,8 @@ use std::{
 
 use bytes::Bytes;
 use lineside_client::Standing;
-use lineside_copies::{Manifest, inherited};
 use lineside_disk::FileWorker;
+use lineside_distribution::{Manifest, inherited};
 use lineside_mesh::{Destination, Mesh, Outbound, joined_payloads};
 use lineside_wire::{
     ContentHash, ManifestParams, MemberRow, ModelCopy, ModelName, ModelState, ModelVersion, PIECE_BYTES,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use lineside_copies::{ListedMember, ModelLoad, Scaler, Spread};
+use lineside_distribution::{ListedMember, ModelLoad, Scaler, Spread};
 use lineside_node::{ModelUsage, VersionFiles};
 use lineside_wire::{ContentHash, ModelName, ModelVersion, NodeId};
 use tokio::time::Instant;

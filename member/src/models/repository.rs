@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lineside_client::{Roster, Standing};
-use lineside_copies::{KnownVersion, RepositoryFile};
+use lineside_distribution::{KnownVersion, RepositoryFile};
 use lineside_node::{REMOVED, RepositoryVersion, WithheldVersion};
 use lineside_wire::{
     COPIES_MAX, ModelCopy, ModelInfo, ModelName, ModelVersion, NodeId, RolloutState, VersionState,

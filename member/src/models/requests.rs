@@ -7,7 +7,7 @@ use std::{
 };
 
 use lineside_client::Roster;
-use lineside_copies::{Author, Commands, Inventory, ListedMember, Manifest, StoreError, is_removed};
+use lineside_distribution::{Author, Commands, Inventory, ListedMember, Manifest, StoreError, is_removed};
 use lineside_node::{Capabilities, is_by_order};
 use lineside_wire::{
     Fault, FaultCode, ModelCopy, ModelInfo, ModelManifest, ModelName, ModelState, ModelVersion, OfferParams,

@@ -9,8 +9,10 @@ use std::{
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
-use lineside_copies::{DesiredState, Manifest, Pace, PartialCopy, StoreError, is_inheritable, read_piece};
 use lineside_disk::FileWorker;
+use lineside_distribution::{
+    DesiredState, Manifest, Pace, PartialCopy, StoreError, is_inheritable, read_piece,
+};
 use lineside_mesh::{Incoming, NotSent, Responder, Served};
 use lineside_node::{Capabilities, Node, yield_to_the_network};
 use lineside_wire::{

@@ -11,7 +11,7 @@ use std::{
 };
 
 use lineside_certs::{Credentials, Identity};
-use lineside_copies::Manifest;
+use lineside_distribution::Manifest;
 use lineside_node::LoadCheck;
 use lineside_wire::{ContentHash, ModelName};
 

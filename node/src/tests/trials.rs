@@ -201,7 +201,7 @@ fn hungry() -> Vec<u8> {
 #[test]
 fn a_real_model_kills_a_real_child_and_nobody_else() {
     // Has ONNX Runtime 1.32 abort: a GatherND whose batch_dims is negative.
-    let model = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/seeds/model/aborts.onnx");
+    let model = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/seeds/model/aborts.onnx");
     let bench = Bench::with(&fs::read(model).unwrap());
     let told = bench.refused(&real(PATIENCE, 8 * GIB));
     assert!(told.starts_with("the model killed its trial (signal 6, SIGABRT)"), "{told}");

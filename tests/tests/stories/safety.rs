@@ -9,7 +9,7 @@ const SUM: Addends = Addends::new(2.0, 3.0);
 
 /// Puts a model of the scanner's seeds, which takes them, into the floor's repository.
 fn put(floor: &Floor, name: &str) {
-    let seeds = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/seeds/model");
+    let seeds = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/seeds/model");
     let file = format!("{name}.onnx");
     fs::copy(seeds.join(&file), floor.models().join(&file)).unwrap();
 }

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, fmt::Write as _};
 
 use clap::Args;
 use lineside_client::Standing;
-use lineside_copies::{Machine, asked_copies, place};
+use lineside_distribution::{Machine, asked_copies, place};
 use lineside_wire::{MemberRow, ModelCopy, ModelName, ModelRemoval, SharedModels};
 use serde::Serialize;
 

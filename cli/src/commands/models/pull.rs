@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 use bytes::Bytes;
 use clap::Args;
 use lineside_client::{Client, Standing};
-use lineside_copies::{Manifest, Store};
+use lineside_distribution::{Manifest, Store};
 use lineside_mesh::{Destination, Outbound, joined_payloads};
 use lineside_wire::{
     ManifestParams, MemberRow, ModelCopy, ModelManifest, PIECE_BYTES, PieceParams, decode_part, method,

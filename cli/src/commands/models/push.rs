@@ -9,7 +9,7 @@ use std::{
 
 use clap::Args;
 use lineside_client::Client;
-use lineside_copies::Manifest;
+use lineside_distribution::Manifest;
 use lineside_member::{Inheritance, Push, PushError};
 use lineside_mesh::Destination;
 use lineside_node::LocalVersion;

@@ -18,8 +18,8 @@ fn parse(text: &str) -> Settings {
 
 #[test]
 fn the_sample_file_is_what_the_code_would_write_and_loads_as_the_defaults() {
-    let sample = in_repository("config/model.toml");
-    assert_eq!(sample, super::sample(), "write it anew: lineside models settings > config/model.toml");
+    let sample = in_repository("deploy/config/model.toml");
+    assert_eq!(sample, super::sample(), "write it anew: lineside models settings > deploy/config/model.toml");
     assert_eq!(parse(&sample), Settings::default());
 }
 
@@ -29,7 +29,7 @@ fn every_key_of_the_sample_is_one_that_can_be_set() {
         Some(key) if !key.starts_with(' ') => key.to_owned(),
         _ => line.to_owned(),
     };
-    let lines: Vec<_> = in_repository("config/model.toml").lines().map(set).collect();
+    let lines: Vec<_> = in_repository("deploy/config/model.toml").lines().map(set).collect();
     let mut settings = parse(&lines.join("\n"));
     // The one example that needs another key.
     settings.queue.priority_levels = 1;

@@ -1,0 +1,197 @@
+//! More and more requests through a whole cluster on this machine.
+//!
+//! ```text
+//!  ladder ──starts──> press, weld, paint (nodes), gateway
+//!    └─ for each step: generator ──scheduled requests──> gateway ──> nodes, one of which is killed in the middle
+//!         └─> usage (/proc), latencies ──> report
+//! ```
+
+mod generator;
+
+use std::{net::SocketAddr, time::Duration};
+
+use lineside_client::Client;
+use tokio::time::{Instant, sleep_until};
+
+use crate::{
+    LabError, LocalCluster, Member, Model, Plan, Process, Programs, Progress, Stage, Start, Usage,
+    broken_off, error::OrFail as _,
+};
+use generator::Endpoint;
+
+pub use generator::{Run, Via};
+
+/// The machines that run the model.
+const NODES: [&str; 3] = ["press", "weld", "paint"];
+const GATEWAY: &str = "gateway";
+
+/// How long the members may take to find each other, with seeds.
+const FORMS_WITHIN: Duration = Duration::from_secs(30);
+/// Requests that are not counted, before the first step: connections are made, code is read from disk.
+const WARM_UP: Duration = Duration::from_secs(1);
+/// Which part of a step a node is there for.
+const KILLED_AFTER: f64 = 0.4;
+
+/// The cluster.
+const PLAN: Plan = Plan {
+    cluster: "ladder",
+    members: &[
+        Member::node(NODES[0]),
+        Member::node(NODES[1]),
+        Member::node(NODES[2]),
+        Member::gateway(GATEWAY),
+    ],
+    models: &[Model {
+        name: "add",
+        onnx: include_bytes!("../../../../models/repository/add/1/model.onnx"),
+        settings: None,
+        files: &[],
+    }],
+    shares: false,
+    engine: &[],
+};
+
+/// How the ladder runs.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Requests per second, step by step.
+    pub steps: Vec<u32>,
+    /// How long each step takes.
+    pub length: Duration,
+    /// By which protocol requests go.
+    pub via: Via,
+}
+
+/// What each step came to.
+#[derive(Clone, Debug)]
+pub struct Report {
+    /// By which protocol requests went.
+    pub via: Via,
+    /// How long each step took.
+    pub length: Duration,
+    /// The steps.
+    pub rungs: Vec<Rung>,
+}
+
+/// A step.
+#[derive(Clone, Debug)]
+pub struct Rung {
+    /// Requests per second that came due.
+    pub rate: u32,
+    /// The node that was killed.
+    pub killed: &'static str,
+    /// What became of the requests.
+    pub run: Run,
+    /// What the gateway used.
+    pub gateway: Usage,
+    /// What the nodes used, the killed one until then.
+    pub nodes: Usage,
+    /// What this program used.
+    pub load: Usage,
+}
+
+impl Report {
+    /// Whether every request that was sent has its right answer.
+    #[must_use]
+    pub fn is_clean(&self) -> bool {
+        self.rungs.iter().all(|rung| rung.run.failures() == 0 && rung.run.answers > 0)
+    }
+}
+
+/// Runs the ladder.
+///
+/// # Errors
+/// There is no report: the cluster did not form, a member ended by itself, or a signal came.
+pub fn run(options: &Options, programs: Programs, progress: impl Progress) -> Result<Report, LabError> {
+    crate::run("the ladder", PLAN, programs, progress, async |stage| {
+        let Stage { cluster, stop, progress } = stage;
+        tokio::select! {
+            outcome = Box::pin(ladder(cluster, options, progress)) => outcome,
+            () = stop.asked() => Err(broken_off("the ladder")),
+        }
+    })
+}
+
+async fn ladder(
+    cluster: &mut LocalCluster,
+    options: &Options,
+    progress: &mut impl Progress,
+) -> Result<Report, LabError> {
+    start(cluster, progress).await?;
+    let (gateway, http) = cluster.gateway_addresses(GATEWAY)?;
+    let client = Client::connect(cluster.home().client(), [gateway]).await;
+    let client = client.or_fail("the client library cannot connect", "")?;
+    let endpoint = match options.via {
+        Via::Http => Endpoint::Http(http),
+        Via::Quic => Endpoint::Quic(client.clone()),
+    };
+    generator::run(&endpoint, options.steps.first().copied().unwrap_or(1), WARM_UP).await;
+    let mut rungs = Vec::new();
+    for (rate, victim) in options.steps.iter().copied().zip(NODES.into_iter().cycle()) {
+        let rung = step(cluster, &endpoint, rate, options.length, victim).await?;
+        progress.stage(format_args!(
+            "{rate} requests/s: {} answers, {} errors, without {victim} from the middle on",
+            rung.run.answers,
+            rung.run.failures()
+        ));
+        rungs.push(rung);
+        cluster.relaunch(victim)?;
+        cluster.up(victim).await?;
+        cluster.wait_for_models().await?;
+    }
+    client.close().await;
+    Ok(Report { via: options.via, length: options.length, rungs })
+}
+
+/// Sends sums to a gateway at a rate, for so long, and waits for their answers.
+pub async fn load(http: SocketAddr, rate: u32, length: Duration) -> Run {
+    generator::run(&Endpoint::Http(http), rate, length).await
+}
+
+/// Starts all members and waits until they are one cluster that serves.
+async fn start(cluster: &mut LocalCluster, progress: &mut impl Progress) -> Result<(), LabError> {
+    progress.step("starting three nodes and a gateway");
+    cluster.launch(Start { mdns: false, ..Start::new(NODES[0]) })?;
+    let first = cluster.up(NODES[0]).await?;
+    let seeds: Vec<_> = first.map(|addresses| addresses.members).into_iter().collect();
+    for name in NODES.into_iter().skip(1).chain([GATEWAY]) {
+        cluster.launch(Start { mdns: false, seeds: seeds.clone(), ..Start::new(name) })?;
+    }
+    cluster.all_up().await?;
+    if !cluster.forms_within(FORMS_WITHIN).await? {
+        return Err(cluster.not_formed("the members do not find each other").await);
+    }
+    cluster.wait_for_models().await?;
+    progress.stage("three nodes and a gateway are up");
+    Ok(())
+}
+
+/// One step: all nodes, then one less.
+async fn step(
+    cluster: &mut LocalCluster,
+    endpoint: &Endpoint,
+    rate: u32,
+    length: Duration,
+    victim: &'static str,
+) -> Result<Rung, LabError> {
+    let pid = |cluster: &LocalCluster, name| cluster.member(name).and_then(Process::pid);
+    let others: Vec<_> = NODES.into_iter().filter(|node| *node != victim).collect();
+    let gateway = pid(cluster, GATEWAY);
+    let own = Some(std::process::id());
+    let of_victim = pid(cluster, victim);
+    let nodes: Vec<_> = others.iter().map(|name| pid(cluster, name)).collect();
+    let look =
+        |pids: &[Option<u32>]| pids.iter().map(|pid| Usage::of(*pid)).fold(Usage::default(), Usage::and);
+    let before = [look(&[gateway]), look(&nodes), look(&[of_victim]), look(&[own])];
+    let kill_at = Instant::now() + length.mul_f64(KILLED_AFTER);
+    let killing = async {
+        sleep_until(kill_at).await;
+        let last = look(&[of_victim]);
+        cluster.kill(victim).await;
+        last
+    };
+    let (run, last): (Run, Usage) = tokio::join!(generator::run(endpoint, rate, length), killing);
+    let after = [look(&[gateway]), look(&nodes), last, look(&[own])];
+    let [gateway, others, victims, load] = [0, 1, 2, 3].map(|index| after[index].since(before[index]));
+    Ok(Rung { rate, killed: victim, run, gateway, nodes: others.and(victims), load })
+}
