@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use lineside_wire::{
     CallContext, Fault, FaultCode, FinishReason, GenerateParams, GeneratedEnd, ModelName, ModelVersion,
+    Sampling,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -47,9 +48,7 @@ struct Options {
     version: Option<ModelVersion>,
     max_tokens: Option<u32>,
     stop: Vec<String>,
-    temperature: Option<f32>,
-    top_p: Option<f32>,
-    seed: Option<u64>,
+    sampling: Sampling,
 }
 
 /// A message of a conversation.
@@ -145,19 +144,19 @@ impl TextRequest {
 
     /// 0 always takes the likeliest token, more makes texts more varied; the model's own when it is not said.
     pub const fn temperature(mut self, temperature: f32) -> Self {
-        self.options.temperature = Some(temperature);
+        self.options.sampling.temperature = Some(temperature);
         self
     }
 
     /// Draws from the likeliest tokens only, which together have this probability.
     pub const fn top_p(mut self, top_p: f32) -> Self {
-        self.options.top_p = Some(top_p);
+        self.options.sampling.top_p = Some(top_p);
         self
     }
 
     /// The same seed gives the same text again.
     pub const fn seed(mut self, seed: u64) -> Self {
-        self.options.seed = Some(seed);
+        self.options.sampling.seed = Some(seed);
         self
     }
 
@@ -187,16 +186,9 @@ impl TextRequest {
         let response_format = self.response_format.as_ref();
         let document = Document { prompt: self.prompt.as_deref(), messages: &self.messages, response_format };
         let prompt = serde_json::to_vec(&document).map_err(|error| wrong(error.to_string()))?;
-        let Options { version, max_tokens, stop, temperature, top_p, seed } = self.options;
-        let params = GenerateParams {
-            version,
-            max_tokens,
-            stop,
-            temperature,
-            top_p,
-            seed,
-            ..GenerateParams::new(model)
-        };
+        let Options { version, max_tokens, stop, sampling } = self.options;
+        let params = GenerateParams { version, max_tokens, stop, ..GenerateParams::new(model) }
+            .with_sampling(sampling);
         let call = TextCall {
             params,
             prompt: prompt.into(),

@@ -28,6 +28,7 @@ mod payload;
 pub mod problem;
 mod renamed;
 mod rollout;
+mod sampling;
 mod service;
 mod settings;
 mod split;
@@ -63,6 +64,7 @@ pub use message::{
 pub use payload::{AlignedBuffer, PayloadBuilder, TENSOR_ALIGN, aligned_len};
 pub use problem::{Diagnostic, Severity};
 pub use rollout::*;
+pub use sampling::Sampling;
 pub use service::{
     BatchStatistics, BatchingInfo, ChangeParams, ChangeResult, DeclaredInfo, EngineInfo, Isolation,
     ModelStatistics, NodeChange, Spent, StatisticsParams, StatisticsResult, Task, VersionPolicy,
