@@ -14,7 +14,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use self::connection::{AcceptedConn, Serves};
-use crate::{conn_guard::plain_response, errors::Refusal, gateway::Gateway, limit::FORGET_EVERY};
+use crate::{conn_guard::plain_response, errors::Refusal, limit::FORGET_EVERY, services::Shard};
 
 /// Connections beyond the limit that are told so, at one time; further ones are closed without a word.
 const TURNED_AWAY_MAX: usize = 64;
@@ -49,12 +49,12 @@ pub(crate) struct Listeners {
 
 /// Serves until the gateway's order to leave and for the notice after it, then until every request has ended or
 /// `drain_max` has passed.
-pub(crate) async fn serve(listeners: Listeners, gateway: Arc<Gateway>, forgets: bool) {
+pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool) {
     let mut connections = JoinSet::new();
     let mut turned_away = JoinSet::new();
     let mut forget = tokio::time::interval_at(Instant::now() + FORGET_EVERY, FORGET_EVERY);
     let closing = CancellationToken::new();
-    let mut left = std::pin::pin!(leave(&gateway));
+    let mut left = std::pin::pin!(leave(&shard));
     let only_grpc = Serves::Grpc { http: listeners.http_port };
     loop {
         let event = tokio::select! {
@@ -66,11 +66,11 @@ pub(crate) async fn serve(listeners: Listeners, gateway: Arc<Gateway>, forgets: 
             () = &mut left => Event::Leave,
         };
         match event {
-            Event::Accepted(Ok((stream, peer)), serves) => match gateway.shared.connect(peer.ip()) {
+            Event::Accepted(Ok((stream, peer)), serves) => match shard.shared.connect(peer.ip()) {
                 Ok(place) => {
-                    let gateway = Arc::clone(&gateway);
+                    let shard = Arc::clone(&shard);
                     let closing = closing.clone();
-                    let accepted = AcceptedConn { stream, peer, serves, gateway, closing, place };
+                    let accepted = AcceptedConn { stream, peer, serves, shard, closing, place };
                     connections.spawn(connection::serve(accepted));
                 }
                 Err(why) if turned_away.len() < TURNED_AWAY_MAX => {
@@ -85,7 +85,7 @@ pub(crate) async fn serve(listeners: Listeners, gateway: Arc<Gateway>, forgets: 
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
             Event::Ended(ended) => report(ended),
-            Event::Forget => gateway.shared.forget_idle(),
+            Event::Forget => shard.shared.forget_idle(),
             Event::Leave => break,
         }
     }
@@ -96,20 +96,20 @@ pub(crate) async fn serve(listeners: Listeners, gateway: Arc<Gateway>, forgets: 
             report(ended);
         }
         // Connections that left HTTP behind have the same time.
-        gateway.sockets.close();
-        gateway.sockets.wait().await;
+        shard.sockets.close();
+        shard.sockets.wait().await;
     };
-    let drain_max = gateway.shared.config().drain_max;
+    let drain_max = shard.shared.config().drain_max;
     if tokio::time::timeout(drain_max, drained).await.is_err() {
         tracing::warn!("requests were still running at the end of drain_max and were cut off");
     }
 }
 
 /// Waits for the order to leave, tells it, and gives those who look a moment to see it.
-async fn leave(gateway: &Gateway) {
-    gateway.leaving.cancelled().await;
-    gateway.shared.leave();
-    let notice = gateway.shared.config().notice;
+async fn leave(shard: &Shard) {
+    shard.leaving.cancelled().await;
+    shard.shared.leave();
+    let notice = shard.shared.config().notice;
     tokio::time::sleep(notice).await;
 }
 

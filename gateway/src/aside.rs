@@ -25,6 +25,11 @@ const WAITING_MAX: usize = 64;
 
 type Work = Box<dyn FnOnce() + Send>;
 
+/// Whether so many bytes of JSON are handled by the pool.
+pub(crate) const fn is_large(json_bytes: usize) -> bool {
+    ASIDE_BYTES_MIN <= json_bytes
+}
+
 /// Does what reads or writes so many bytes of JSON: here where they are few, else aside. Dropped, the work is done all the
 /// same, and its outcome lost: it has to own whatever room it needs.
 ///
@@ -34,7 +39,7 @@ pub(crate) async fn run<T: Send + 'static>(
     json_bytes: usize,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    if json_bytes < ASIDE_BYTES_MIN {
+    if !is_large(json_bytes) {
         return work();
     }
     let (done, outcome) = oneshot::channel();

@@ -3,6 +3,7 @@
 //! A caller is the certificate that it shows (QUIC, HTTPS), else the API key that it sends, else its address.
 
 mod login;
+mod owner;
 mod ring;
 mod scope;
 

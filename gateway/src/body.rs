@@ -19,6 +19,42 @@ use tokio::time::Instant;
 
 use crate::errors::Refusal;
 
+/// The body of a request.
+pub(crate) enum InBody {
+    /// From a connection.
+    Incoming(Incoming),
+    /// Of a job; empty once it is read.
+    Stored(Bytes),
+}
+
+impl hyper::body::Body for InBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        match self.get_mut() {
+            Self::Incoming(body) => Pin::new(body).poll_frame(cx),
+            Self::Stored(bytes) => {
+                Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))))
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Incoming(body) => body.is_end_stream(),
+            Self::Stored(bytes) => bytes.is_empty(),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self {
+            Self::Incoming(body) => body.size_hint(),
+            Self::Stored(bytes) => SizeHint::with_exact(bytes.len() as u64),
+        }
+    }
+}
+
 /// What all bodies together, of requests and of answers, may take in memory.
 #[derive(Debug)]
 pub(crate) struct Room {
@@ -122,7 +158,7 @@ const SKIM_FOR: Duration = Duration::from_millis(50);
 
 /// Reads the small body of a request that is answered without it, so that its connection can go on. Says whether it
 /// can.
-pub(crate) async fn skim(body: &mut Incoming) -> bool {
+pub(crate) async fn skim(body: &mut InBody) -> bool {
     if body.size_hint().exact().is_none_or(|left| left > SKIM_BYTES_MAX) {
         return false;
     }
@@ -143,7 +179,7 @@ pub(crate) async fn skim(body: &mut Incoming) -> bool {
 /// # Errors
 /// Too long, too slow, no room, or broken off. The caller then answers without having read the rest.
 pub(crate) async fn collect(
-    body: &mut Incoming,
+    body: &mut InBody,
     limits: BodyLimits,
     room: &Arc<Room>,
     tensors_at: usize,
@@ -187,7 +223,7 @@ pub(crate) fn detached(bytes: Bytes) -> Bytes {
 }
 
 /// The next piece; trailers are passed over.
-pub(crate) async fn next(body: &mut Incoming, limits: BodyLimits) -> Result<Option<Bytes>, Refusal> {
+pub(crate) async fn next(body: &mut InBody, limits: BodyLimits) -> Result<Option<Bytes>, Refusal> {
     let idle = Instant::now() + limits.idle_max;
     loop {
         match tokio::time::timeout_at(idle.min(limits.deadline), body.frame()).await {

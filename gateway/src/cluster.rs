@@ -18,13 +18,39 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::Check;
 
-/// The cluster as the gateway sees it: a pool of nodes in production, a fake in tests.
-///
-/// What returns no future reads a snapshot, and returns at once. The futures end at the deadline they are given.
+/// The cluster as the gateway sees it: a pool of nodes in production, a fake in tests. Futures end at the deadline they
+/// are given.
 ///
 /// The gateway holds it as a `dyn Cluster`, so that its own code is compiled once, here, and not again in each crate
 /// that brings a cluster. The box of a future costs a call less than can be measured.
-pub trait Cluster: Send + Sync + 'static {
+pub trait Cluster:
+    InferenceBackend
+    + ModelRegistry
+    + Membership
+    + Telemetry
+    + Administration
+    + JobBackend
+    + Send
+    + Sync
+    + 'static
+{
+}
+
+impl<T> Cluster for T where
+    T: InferenceBackend
+        + ModelRegistry
+        + Membership
+        + Telemetry
+        + Administration
+        + JobBackend
+        + Send
+        + Sync
+        + 'static
+{
+}
+
+/// Runs models.
+pub trait InferenceBackend {
     /// Runs one inference, on as many nodes as it takes within the call's deadline.
     ///
     /// Dropping the future cancels the call: that is how a client that hung up frees its node.
@@ -35,63 +61,18 @@ pub trait Cluster: Send + Sync + 'static {
         let reason = "this gateway asks for no texts".to_owned();
         Box::pin(async { Err(CallError::NoNode { model: call.params.model, reason }) })
     }
+}
 
+/// Lists, loads and receives models.
+pub trait ModelRegistry {
     /// The models of all nodes, by name and version; one is `READY` when at least one node serves it.
     fn models(&self) -> Arc<[ModelInfo]>;
 
-    /// What a node that serves this version says of it, where [`Cluster::models`] had no room for all of it. `None` where
+    /// What a node that serves this version says of it, where [`ModelRegistry::models`] had no room for all of it. `None` where
     /// nobody answers until the deadline.
     fn describe(&self, params: ModelParams, deadline: Instant) -> BoxFuture<'_, Option<ModelInfo>> {
         let _ = (params, deadline);
         Box::pin(async { None })
-    }
-
-    /// The members as this gateway sees them, dead ones too.
-    fn members(&self) -> MembersResult;
-
-    /// The cluster in numbers.
-    fn status(&self) -> ClusterStatus;
-
-    /// Returns the problems and warnings that `lineside status` lists for these members. `now` is in seconds since 1970.
-    fn diagnostics(&self, members: MembersResult, now: u64) -> Vec<ClusterDiagnostic> {
-        let intended = IntendedReasons { is_by_order: |_| false, is_by_removal: |_| false };
-        Roster::new(members).diagnostics(intended, now)
-    }
-
-    /// Whether new work can be taken.
-    ///
-    /// # Errors
-    /// The reason why not, for a person, for example "no node is alive".
-    fn ready(&self) -> Result<(), String>;
-
-    /// Whether every member was heard of that there is. Before, a model that nobody is known to have may serve all the same.
-    fn is_complete(&self) -> bool {
-        true
-    }
-
-    /// What [`Cluster::ready`] is made of, by name: it is an error as long as one of these is.
-    fn checks(&self) -> Vec<Check> {
-        vec![Check::new("cluster", self.ready())]
-    }
-
-    /// What this process' calls to nodes have come to, for the metrics; `None` where nobody counts.
-    fn tries(&self) -> Option<TryCounts> {
-        None
-    }
-
-    /// Whether so many nodes rest that they are called all the same, for the metrics; `None` where nobody chooses nodes.
-    fn panic(&self) -> Option<Panic> {
-        None
-    }
-
-    /// How this process follows its cluster, for the metrics; `None` where it does not.
-    fn membership(&self) -> Option<MembershipReport> {
-        None
-    }
-
-    /// How this process' own certificate and trust are, for the metrics; `None` where nobody keeps them.
-    fn trust(&self) -> Option<TrustReport> {
-        None
     }
 
     /// Loads or unloads a model on every node that has it in its repository, or on those that are named, and says what
@@ -139,13 +120,75 @@ pub trait Cluster: Send + Sync + 'static {
         let _ = (params, deadline);
         Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway has no statistics")) })
     }
+}
+
+/// Tells who the members are and how they are. What returns no future reads a snapshot.
+pub trait Membership {
+    /// The members as this gateway sees them, dead ones too.
+    fn members(&self) -> MembersResult;
+
+    /// The cluster in numbers.
+    fn status(&self) -> ClusterStatus;
+
+    /// Returns the problems and warnings that `lineside status` lists for these members. `now` is in seconds since 1970.
+    fn diagnostics(&self, members: MembersResult, now: u64) -> Vec<ClusterDiagnostic> {
+        let intended = IntendedReasons { is_by_order: |_| false, is_by_removal: |_| false };
+        Roster::new(members).diagnostics(intended, now)
+    }
+
+    /// Whether new work can be taken.
+    ///
+    /// # Errors
+    /// The reason why not, for a person, for example "no node is alive".
+    fn ready(&self) -> Result<(), String>;
+
+    /// Whether every member was heard of that there is. Before, a model that nobody is known to have may serve all the same.
+    fn is_complete(&self) -> bool {
+        true
+    }
+
+    /// What [`Membership::ready`] is made of, by name: it is an error as long as one of these is.
+    fn checks(&self) -> Vec<Check> {
+        vec![Check::new("cluster", self.ready())]
+    }
+
+    /// Rings at each change of [`Membership::members`] and [`ModelRegistry::models`]; `None` where nobody watches.
+    fn changes(&self) -> Option<watch::Receiver<()>> {
+        None
+    }
+}
+
+/// Reports what the process counts, for the metrics and the web UI.
+pub trait Telemetry {
+    /// What this process' calls to nodes have come to, for the metrics; `None` where nobody counts.
+    fn tries(&self) -> Option<TryCounts> {
+        None
+    }
+
+    /// Whether so many nodes rest that they are called all the same, for the metrics; `None` where nobody chooses nodes.
+    fn panic(&self) -> Option<Panic> {
+        None
+    }
+
+    /// How this process follows its cluster, for the metrics; `None` where it does not.
+    fn membership(&self) -> Option<MembershipReport> {
+        None
+    }
+
+    /// How this process' own certificate and trust are, for the metrics; `None` where nobody keeps them.
+    fn trust(&self) -> Option<TrustReport> {
+        None
+    }
 
     /// What models did lately for the callers of all other gateways, as far as these answer until the deadline.
     fn activity(&self, deadline: Instant) -> BoxFuture<'_, ActivityResult> {
         let _ = deadline;
         Box::pin(async { ActivityResult::default() })
     }
+}
 
+/// Carries out an operator's commands.
+pub trait Administration {
     /// Has a member carry out an operator's order. `by` is who gave it, for the log there.
     ///
     /// # Errors
@@ -170,11 +213,14 @@ pub trait Cluster: Send + Sync + 'static {
         Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway lets nobody in")) })
     }
 
-    /// Rings at each change of [`Cluster::members`] and [`Cluster::models`]; `None` where nobody watches.
-    fn changes(&self) -> Option<watch::Receiver<()>> {
+    /// The log of this process, where it can be changed while it runs.
+    fn log(&self) -> Option<Arc<dyn LogControl>> {
         None
     }
+}
 
+/// Serves the job service: other gateways, and spare capacity.
+pub trait JobBackend {
     /// Passes a request about jobs on to the member that keeps them, and gives the answer with its body.
     ///
     /// # Errors
@@ -197,11 +243,6 @@ pub trait Cluster: Send + Sync + 'static {
 
     /// From now on, calls by way of this cluster give way to those of others.
     fn in_background(&self) {}
-
-    /// The log of this process, where it can be changed while it runs.
-    fn log(&self) -> Option<Arc<dyn LogControl>> {
-        None
-    }
 }
 
 /// A model's file on its way into the cluster. Dropped before it is finished, nothing has changed.

@@ -85,6 +85,12 @@ pub struct GatewayConfig {
     pub recent: u32,
     /// Where traces go: the address of a collector that takes OTLP over HTTP, such as `http://127.0.0.1:4318`.
     pub traces: Option<String>,
+    /// File with further headers for the collector, such as its API key: one `Name: value` on each line.
+    pub traces_headers_file: Option<PathBuf>,
+    /// CA file for a collector with HTTPS; `None` is the system's.
+    pub traces_ca: Option<PathBuf>,
+    /// URL of the HTTP proxy for the collector; `None` connects directly.
+    pub traces_proxy: Option<String>,
     /// Single-threaded runtimes, each with a listener of its own on the shared port; `None` is one. More than the
     /// machine has cores to spare only costs memory.
     pub shards: Option<NonZeroU32>,
@@ -180,6 +186,9 @@ impl Default for GatewayConfig {
             model_control: ModelControl::Keys,
             recent: 0,
             traces: None,
+            traces_headers_file: None,
+            traces_ca: None,
+            traces_proxy: None,
             shards: None,
             body_bytes_max: 64 << 20,
             deadline: Duration::from_secs(10),

@@ -7,6 +7,7 @@
 //!
 //! Most of this is HTTP/1.1's. HTTP/2 watches its own heads, and what it does not watch is in [`streams`].
 
+pub(crate) mod framing;
 mod socket;
 pub(crate) mod streams;
 mod words;
@@ -268,7 +269,7 @@ pub(crate) struct WatchedStream {
     words: Bytes,
     closing: Option<Closing>,
     /// The connection's place, which it keeps when it leaves HTTP behind.
-    _place: Connection,
+    _permit: Connection,
 }
 
 /// A close that waits for the client to finish.
@@ -290,7 +291,7 @@ impl WatchedStream {
             writing_until: None,
             words: Bytes::new(),
             closing: None,
-            _place: place,
+            _permit: place,
         }
     }
 

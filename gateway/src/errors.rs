@@ -113,6 +113,21 @@ pub(crate) fn broken_answer(node: NodeId, problem: &str) -> Fault {
     Fault::new(FaultCode::Internal, format!("the answer of node {node} is broken: {problem}"))
 }
 
+/// Returns `INVALID_PARAMS` with this message.
+pub(crate) fn invalid(text: impl Into<String>) -> Fault {
+    Fault::new(FaultCode::InvalidParams, text)
+}
+
+/// The start of a text that a client sent, short enough to repeat in a message.
+pub(crate) fn excerpt(text: &str) -> String {
+    const CHARS_MAX: usize = 80;
+    let mut start: String = text.chars().take(CHARS_MAX).collect();
+    if start.len() < text.len() {
+        start.push('…');
+    }
+    start
+}
+
 /// An HTTP answer that is an error.
 #[derive(Debug)]
 pub(crate) struct Refusal {
@@ -193,11 +208,6 @@ impl Refusal {
     pub(crate) fn wrong_method(allow: String) -> Self {
         let text = format!("this path does not take this method: use {allow}");
         Self { allow: Some(allow), ..Self::new(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED", text) }
-    }
-
-    pub(crate) fn from_call(error: &CallError, fault: Fault) -> Self {
-        let tried = error.attempts() > 0;
-        Self { node: error.node(), attempts: tried.then(|| error.attempts()), ..Self::from(fault) }
     }
 
     /// As [`known_so_far`].

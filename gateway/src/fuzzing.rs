@@ -72,7 +72,7 @@ fn dispatched(call: &Call<'_>) -> Outcome {
         Method::ModelsGet => drop(params.read::<ModelParams>()?),
         Method::ModelsLoad | Method::ModelsUnload => drop(params.read::<ChangeParams>()?),
         Method::ModelsStatistics => drop(params.read::<StatisticsParams>()?),
-        Method::Jobs(call) => drop(call.request(params.read()?)?),
+        Method::Jobs(call) => drop(call.read(params.read()?)?),
         Method::RequestsGet => drop(params.read::<ById>()?),
         Method::Member(_) => {
             let _: OfMember = params.read()?;

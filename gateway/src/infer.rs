@@ -3,32 +3,24 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use lineside_client::{InferCall, InferReply};
-use lineside_wire::{CallContext, Fault, ModelName, ModelState, ModelVersion};
+use lineside_client::InferReply;
+use lineside_wire::{Fault, ModelName, ModelState, ModelVersion};
 
 use crate::{
-    Cluster,
     answer::{Answer, event},
     aside,
     body::{Pieces, Reserved, detached},
     errors::{Refusal, unknown_model},
     explain::Flight,
-    generation, head,
+    generate_fields, head,
+    inference::Inference,
+    models,
     oip::{self, Beside, InferRequest, Wants},
     request_context::RequestContext,
     route::Target,
-    shared::{Shared, has_run},
+    shared::has_run,
     text,
 };
-
-/// A request that is understood, and holds nothing of the connection it came on.
-struct PreparedInfer {
-    call: InferCall,
-    id: Option<String>,
-    form: Form,
-    /// Of the body and of what was made out of it.
-    room: Reserved,
-}
 
 /// What the answer looks like.
 enum Form {
@@ -47,108 +39,66 @@ impl Form {
     }
 }
 
-/// How many times as long as a tensor its JSON is, about.
-const JSON_TIMES: usize = 3;
-
 /// Answers a request for an inference.
-pub(crate) async fn answer(mut ctx: RequestContext<'_, '_>, target: &Target<'_>) -> Result<Answer, Refusal> {
-    let gateway = ctx.gateway;
-    let body = ctx.body().await?;
-    let _place = gateway.shared.enter(ctx.caller.charged)?;
-    let prepared = PreparedInfer::read(&ctx, target, body).await?;
-    // Head and small bodies are slices of hyper's read buffer, which it uses again once nobody holds it.
-    drop(ctx);
-    prepared.infer(&*gateway.cluster, &gateway.shared).await
+pub(crate) async fn answer(mut ctx: RequestContext<'_>, target: &Target<'_>) -> Result<Answer, Refusal> {
+    let (body, mut room) = ctx.body().await?;
+    // Before decoding, which may wait for the worker pool.
+    let _permit = ctx.enter()?;
+    let request = read(&ctx, target, body, &mut room).await?;
+    let mut inference = ctx.into_inference()?;
+    inference.envelope.has_permit = true;
+    run(inference, request, Form::Tensors, room).await
 }
 
 /// The same for one whose body is an object with the inputs as its fields, and whose answer is the same: as one event of
 /// a stream where that is wanted.
 pub(crate) async fn generate(
-    ctx: &mut RequestContext<'_, '_>,
+    ctx: &mut RequestContext<'_>,
     target: &Target<'_>,
     is_stream: bool,
 ) -> Result<Answer, Refusal> {
-    let body = ctx.json().await?;
+    let (body, room) = ctx.json().await?;
     let models = ctx.described(target).await;
-    let found = oip::find(&models, &target.model, target.version.as_deref());
-    if let Some((model, text)) = found.ok().and_then(|model| Some((model, model.engine.as_ref()?.text?))) {
-        return generation::answer_fields(ctx, (model, text), target.version.is_some(), body, is_stream)
-            .await;
+    let model = models::find(&models, &target.model, target.version.as_deref())?;
+    if model.engine.as_ref().is_some_and(|engine| engine.text.is_some()) {
+        let inference = ctx.inference()?;
+        let model = inference.language_model_among(models, Some(&target.model), target.version.as_deref())?;
+        return generate_fields::answer(inference, &model, (body, room), is_stream).await;
     }
-    drop(models);
-    let _place = ctx.enter()?;
-    let prepared = PreparedInfer::read_generate(ctx, target, body, is_stream).await?;
-    prepared.infer(ctx.cluster(), ctx.shared()).await
+    if model.inputs.is_empty() && model.state != ModelState::Ready {
+        return Err(models::not_ready(model).into());
+    }
+    // The version is left to the nodes unless the client named one: the list may be a moment old.
+    let version = target.version.is_some().then_some(model.version);
+    let request =
+        oip::parse_generate(&body, model, version).map_err(|fault| text::or_encoding(&body, fault))?;
+    drop((models, body));
+    run(ctx.inference()?, request, |_| if is_stream { Form::Event } else { Form::Object }, room).await
 }
 
-impl PreparedInfer {
-    /// Reads the request with this body, which is held in this room.
-    async fn read(
-        ctx: &RequestContext<'_, '_>,
-        target: &Target<'_>,
-        (body, mut room): (Bytes, Reserved),
-    ) -> Result<Self, Refusal> {
-        let mut request = read(ctx, target, body, &mut room).await?;
-        room.grow(request.made)?;
-        let form = Form::Tensors(std::mem::take(&mut request.wants));
-        Self::new(ctx, request, form, room)
-    }
+/// Runs a decoded request whose body is covered by `room`, and encodes the response.
+async fn run(
+    inference: Inference<'_>,
+    request: InferRequest,
+    form: impl FnOnce(Wants) -> Form,
+    mut room: Reserved,
+) -> Result<Answer, Refusal> {
+    room.grow(request.made)?;
+    let (request, id, wants) = request.into_parts();
+    let form = form(wants);
+    let outcome = inference.infer(request).await;
+    // The request is no longer held, so the answer may take its room.
+    drop(room);
+    let (reply, mut room) = outcome?;
+    let node = reply.report.node;
+    let attempts = reply.report.attempts;
+    let json_bytes = if form.is_binary() { 0 } else { reply.payload.len().saturating_mul(oip::JSON_TIMES) };
+    let flight = Some(Flight::from(&reply.report));
 
-    async fn read_generate(
-        ctx: &RequestContext<'_, '_>,
-        target: &Target<'_>,
-        (body, mut room): (Bytes, Reserved),
-        is_stream: bool,
-    ) -> Result<Self, Refusal> {
-        let models = ctx.described(target).await;
-        let model = oip::find(&models, &target.model, target.version.as_deref())?;
-        if model.inputs.is_empty() && model.state != ModelState::Ready {
-            return Err(oip::not_ready(model).into());
-        }
-        // The version is left to the nodes unless the client named one: the list may be a moment old.
-        let version = target.version.is_some().then_some(model.version);
-        let request = oip::parse_generate(&body, model, version);
-        let request = request.map_err(|fault| text::or_encoding(&body, fault))?;
-        room.grow(request.made)?;
-        let form = if is_stream { Form::Event } else { Form::Object };
-        Self::new(ctx, request, form, room)
-    }
-
-    fn new(
-        ctx: &RequestContext<'_, '_>,
-        request: InferRequest,
-        form: Form,
-        room: Reserved,
-    ) -> Result<Self, Refusal> {
-        let deadline = ctx.deadline(request.timeout);
-        let context = CallContext {
-            traceparent: head::traceparent(&ctx.head.headers),
-            priority: request.priority,
-            session: request.session,
-            affinity: ctx.affinity(request.affinity)?,
-            ..CallContext::default()
-        };
-        let call = InferCall { params: request.params, payload: request.payload, deadline, context };
-        Ok(Self { call, id: request.id, form, room })
-    }
-
-    /// Runs it.
-    async fn infer(self, cluster: &dyn Cluster, shared: &Shared) -> Result<Answer, Refusal> {
-        let answered = shared.infer(cluster, self.call).await;
-        // The request is no longer held, so the answer may take its room.
-        drop(self.room);
-        let (reply, mut room) = answered.map_err(|(error, fault)| Refusal::from_call(&error, fault))?;
-        let node = reply.report.node;
-        let attempts = reply.report.attempts;
-        let json_bytes =
-            if self.form.is_binary() { 0 } else { reply.payload.len().saturating_mul(JSON_TIMES) };
-        let flight = Some(Flight::from(&reply.report));
-        let Self { id, form, .. } = self;
-        let write = move || (written(reply, id.as_deref(), &form, &mut room), room);
-        let (written, room) = aside::run(json_bytes, write).await;
-        let answer = written.map_err(|fault| Refusal::from(fault).by_node(node, attempts))?;
-        Ok(Answer { node: Some(node), attempts: Some(attempts), flight, ..answer.holding(room) })
-    }
+    let write = move || (written(reply, id.as_deref(), &form, &mut room), room);
+    let (written, room) = aside::run(json_bytes, write).await;
+    let answer = written.map_err(|fault| Refusal::from(fault).by_node(node, attempts))?;
+    Ok(Answer { node: Some(node), attempts: Some(attempts), flight, ..answer.holding(room) })
 }
 
 /// The answer in its form. What was written has room.
@@ -170,7 +120,7 @@ fn written(reply: InferReply, id: Option<&str>, form: &Form, room: &mut Reserved
 }
 
 async fn read(
-    ctx: &RequestContext<'_, '_>,
+    ctx: &RequestContext<'_>,
     target: &Target<'_>,
     mut body: Bytes,
     room: &mut Reserved,
@@ -178,7 +128,7 @@ async fn read(
     let json_length = head::json_length(&ctx.head.headers, body.len())?;
     if json_length == Some(0) {
         let models = ctx.described(target).await;
-        let model = oip::find(&models, &target.model, target.version.as_deref())?;
+        let model = models::find(&models, &target.model, target.version.as_deref())?;
         let mut request = oip::raw_request(model, &body)?;
         // The version is left to the nodes unless the client named one: the list may be a moment old.
         request.params.version = target.version.is_some().then_some(model.version);
@@ -208,7 +158,7 @@ async fn read(
     let (request, json) = parsed?;
     if request.is_err() {
         // As Triton has it: whether there is such a model comes before what is wrong with the body.
-        oip::find(&ctx.cluster().models(), &target.model, target.version.as_deref())?;
+        models::find(&ctx.cluster().models(), &target.model, target.version.as_deref())?;
     }
     Ok(request.map_err(|fault| text::or_encoding(&json, fault))?)
 }

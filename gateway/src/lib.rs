@@ -39,22 +39,24 @@ mod cluster;
 mod codec;
 mod config;
 mod conn_guard;
-mod describe;
+
 mod discover;
 mod errors;
 mod explain;
 pub mod fuzzing;
 mod gateway;
-mod generation;
+mod generate_fields;
 mod grpc;
 mod head;
 mod health;
-mod http_exchange;
+
 mod infer;
+mod inference;
 mod jobs;
 mod jsonrpc;
 mod limit;
 mod metrics;
+mod models;
 mod oip;
 mod ollama;
 mod openai;
@@ -64,25 +66,31 @@ mod pages;
 mod predict;
 mod proxies;
 mod quic;
+mod recent;
 mod request_context;
 mod request_log;
 mod rest;
+
 mod rfc3339;
 mod route;
+mod router;
 mod rpc;
+mod schema_refs;
 mod server;
+mod services;
 mod shared;
 mod shared_memory;
 mod socket;
-mod task;
+
 mod text;
 mod tls;
 mod trace;
 
 pub use auth::LOGIN_LIFETIME;
 pub use cluster::{
-    Change, Cluster, Invitation, LogControl, MembershipReport, ModelUpload, Order, PushOptions, PushedModel,
-    Sessions, TrustReport,
+    Administration, Change, Cluster, InferenceBackend, Invitation, JobBackend, LogControl, Membership,
+    MembershipReport, ModelRegistry, ModelUpload, Order, PushOptions, PushedModel, Sessions, Telemetry,
+    TrustReport,
 };
 pub use config::{GatewayConfig, KeysMode, ModelControl, Tls};
 pub use errors::status;
@@ -92,5 +100,6 @@ pub use metrics::RequestCounts;
 pub use proxies::{InvalidNetwork, Network};
 pub use quic::GatewayRpc;
 pub use server::{GatewayError, GatewayServer};
+pub use services::Services;
 pub use shared::Shared;
 pub use tls::{WebTls, WebTlsError};

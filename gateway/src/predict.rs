@@ -19,10 +19,10 @@ use crate::{
     answer::Answer,
     body::detached,
     errors::Refusal,
-    page::recent::Picture,
+    inference::{TaskInput, TaskResponse},
+    recent::Picture,
     request_context::RequestContext,
     route::Target,
-    task::{self, Done, Errand},
 };
 
 /// Most labels or boxes that a client can ask for: as many as a node puts into an answer.
@@ -32,7 +32,7 @@ const TOP_K_MAX: i64 = 1000;
 const IMAGE_PARTS: [&str; 2] = ["image", "file"];
 
 /// Answers a request whose body is an image, or a form with one.
-pub(crate) async fn answer(ctx: &mut RequestContext<'_, '_>, target: &Target<'_>) -> Result<Answer, Refusal> {
+pub(crate) async fn answer(ctx: &mut RequestContext<'_>, target: &Target<'_>) -> Result<Answer, Refusal> {
     let kind = Kind::of(&ctx.head.headers)?;
     let query = ctx.head.uri.query().unwrap_or_default();
     let mut parameters = Parameters::new();
@@ -44,32 +44,23 @@ pub(crate) async fn answer(ctx: &mut RequestContext<'_, '_>, target: &Target<'_>
         }
     }
     let (body, mut room) = ctx.body().await?;
-    let _place = ctx.enter()?;
+
     let image = match kind {
         Kind::Image => body,
         Kind::Form { boundary } => image_of(form(&body, &boundary)?, &mut parameters)?,
     };
     check_image(&image)?;
-    let models = ctx.cluster().models();
-    let found = task::find(&models, &target.model, target.version.as_deref(), Task::Predict)?;
+    let kept_max = ctx.shared().config().recent;
+    let inference = ctx.inference()?;
+    let model = inference.task_model(&target.model, target.version.as_deref(), Task::Predict)?;
     let image = detached(image);
     let too_long = |_| Fault::new(FaultCode::LimitExceeded, "the image is longer than 4 GiB");
     let length = u32::try_from(image.len()).map_err(too_long)?.to_le_bytes();
     room.grow(length.len())?;
-    let kept_max = ctx.shared().config().recent;
     let kept = (kept_max > 0).then(|| image.clone());
-    let errand = Errand {
-        model: found.name.clone(),
-        // Left to the nodes unless the client named one: the list may be a moment old.
-        version: target.version.is_some().then_some(found.version),
-        task: Task::Predict,
-        input: Task::IMAGE,
-        elements: 1,
-        pieces: vec![Bytes::copy_from_slice(&length), image],
-        parameters,
-    };
-    drop(models);
-    let done = errand.run(ctx, room).await?;
+    let pieces = vec![Bytes::copy_from_slice(&length), image];
+    let input = TaskInput { name: Task::IMAGE, elements: 1, pieces, parameters };
+    let done = inference.run_task(model, input, room).await?;
     let (document, prediction) = match document(&done) {
         Ok(read) => read,
         Err(fault) => return Err(done.refused(fault)),
@@ -250,7 +241,7 @@ struct Front<'a> {
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The node's document, and what it says of the verdict. It is known to be a JSON object.
-fn document(done: &Done) -> Result<(&[u8], Prediction), Fault> {
+fn document(done: &TaskResponse) -> Result<(&[u8], Prediction), Fault> {
     let output = done.output(Task::PREDICTION, Datatype::Bytes)?;
     let elements = bytes_elements(&output.bytes, output.shape.elements()).unwrap_or_default();
     let [document] = elements[..] else {
@@ -261,7 +252,7 @@ fn document(done: &Done) -> Result<(&[u8], Prediction), Fault> {
     Ok((document, prediction.ok_or_else(|| done.broken("its prediction is no JSON object"))?))
 }
 
-fn verdict(done: &Done, prediction: Prediction) -> Result<Vec<u8>, Fault> {
+fn verdict(done: &TaskResponse, prediction: Prediction) -> Result<Vec<u8>, Fault> {
     let verdict = prediction.verdict.ok_or_else(|| {
         let text = format!(
             "the model {} version {} gives no verdict: write a section [predict.verdict] into its model.toml, or ask for JSON",
@@ -273,7 +264,7 @@ fn verdict(done: &Done, prediction: Prediction) -> Result<Vec<u8>, Fault> {
 }
 
 /// The node's document with the model before it. Its numbers stay as the node wrote them.
-fn whole(done: &Done, document: &[u8]) -> Vec<u8> {
+fn whole(done: &TaskResponse, document: &[u8]) -> Vec<u8> {
     let front = Front { model_name: done.model.as_str(), model_version: done.version };
     let mut json = serde_json::to_vec(&front).expect("names and numbers are JSON");
     let members = document[1..].trim_ascii_start();

@@ -3,40 +3,34 @@
 use std::{net::Ipv4Addr, sync::Arc};
 
 use bytes::Bytes;
-use lineside_client::InferCall;
 use lineside_mesh::{Incoming, NotSent, Served, Service};
 use lineside_wire::{
-    CallContext, Empty, Fault, FaultCode, GenerateParams, InferParams, PayloadBuilder, decode_part, method,
+    Empty, Fault, FaultCode, GenerateParams, InferParams, ModelName, PayloadBuilder, decode_part, method,
 };
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     Cluster,
     auth::{Caller, Cost},
+    errors::invalid,
     explain::Flight,
-    gateway::Gateway,
-    generation::TextRequest,
     head::{AFFINITY_BYTES_MAX, new_request_id},
-    jobs,
-    limit::Allowances,
+    inference::{Envelope, GenerationRequest, Inference, InferenceError, TensorRequest},
+    jobs::{self, rpc::JobCall},
     request_log::LoggedRequest,
     route,
     rpc::{
         self, Given, Params, RpcCall, Work,
         table::{self, Row, Wire},
     },
-    shared::Shared,
+    services::{Services, Shard},
 };
 
 /// Serves the gateway's methods to peers. Anything else is refused as unknown: what a member serves beside them, such as
 /// `cluster.watch`, its own service takes out first.
 pub struct GatewayRpc {
-    cluster: Arc<dyn Cluster>,
-    shared: Arc<Shared>,
-    /// The same over HTTP, for what is asked there.
-    gateway: Arc<Gateway>,
+    shard: Arc<Shard>,
 }
 
 /// The params of a call as MessagePack.
@@ -49,24 +43,18 @@ impl Params for Part<'_> {
 }
 
 impl GatewayRpc {
-    /// A gateway to `cluster`, under the limits of `shared`.
+    /// A gateway to `cluster`, under the limits of `services`.
     #[must_use]
-    pub fn new(cluster: Arc<dyn Cluster>, shared: Arc<Shared>) -> Self {
-        let gateway = Gateway {
-            cluster: Arc::clone(&cluster),
-            shared: Arc::clone(&shared),
-            leaving: CancellationToken::new(),
-            sockets: TaskTracker::new(),
-        };
-        Self { cluster, shared, gateway: Arc::new(gateway) }
+    pub fn new(cluster: Arc<dyn Cluster>, services: Arc<Services>) -> Self {
+        Self { shard: Shard::new(cluster, services, CancellationToken::new()) }
     }
 
     /// Answers for the jobs that are kept here.
     fn jobs_of_here(&self, call: Incoming) -> Served {
-        let gateway = Arc::clone(&self.gateway);
+        let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
             let answered = match decode_part(&call.params) {
-                Ok(request) => jobs::remote::answer(&gateway, request).await,
+                Ok(request) => jobs::remote::answer(&shard.gateway, shard.services.jobs(), request).await,
                 Err(fault) => Err(fault),
             };
             match answered {
@@ -80,100 +68,55 @@ impl GatewayRpc {
         }))
     }
 
-    fn jobs(&self, call: Incoming, caller: Caller, request: http::Request<Bytes>) -> Served {
-        let gateway = Arc::clone(&self.gateway);
-        Served::Later(Box::pin(async move {
-            finish(call, jobs::rpc::call(&gateway, &caller, request).await.map(Given::Jobs));
-        }))
+    fn jobs(&self, call: Incoming, caller: &Caller, request: Box<JobCall>) -> Served {
+        let service = self.shard.job_service(caller);
+        Served::Later(Box::pin(async move { finish(call, request.call(&service).await.map(Given::Jobs)) }))
     }
 
-    fn infer(&self, call: Incoming, caller: Caller, row: &'static Row) -> Served {
-        let cluster = Arc::clone(&self.cluster);
-        let shared = Arc::clone(&self.shared);
+    fn infer(&self, mut call: Incoming, caller: Caller) -> Served {
+        let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
-            let reply = call.reply;
-            if shared.is_leaving() {
-                let fault = Fault::new(FaultCode::Draining, "this gateway is leaving: ask another");
-                return reply.fail(&fault, None);
-            }
-            let _place = match shared.enter(caller.charged) {
-                Ok(place) => place,
-                Err(fault) => return reply.fail(&fault, None),
+            let decoded = decode_part::<InferParams>(&call.params)
+                .and_then(|params| Ok((begin(&shard, &params.model, &mut call)?, params)));
+            let ((mut logged, envelope), params) = match decoded {
+                Ok(decoded) => decoded,
+                Err(fault) => return call.reply.fail(&fault, None),
             };
-            let params = decode_part::<InferParams>(&call.params).and_then(|params| {
-                let model = params.model.as_str();
-                rpc::may(&shared, &caller, row, Some(model))?;
-                let cost = Cost { calls: 0, bytes: call.payload.len() as u64, model: Some(model) };
-                shared.charge(&*cluster, &caller, cost, &mut Allowances::default())?;
-                Ok(params)
-            });
-            let params = match params {
-                Ok(params) => params,
-                Err(fault) => return reply.fail(&fault, None),
-            };
-            let deadline =
-                shared.deadline(call.arrived, call.deadline.map(|deadline| deadline - call.arrived));
             let mut payload = PayloadBuilder::new();
             payload.push(call.payload);
-            let mut context = call.context;
-            if context.affinity.as_ref().is_some_and(|key| key.len() > AFFINITY_BYTES_MAX) {
-                let text = format!("the affinity of a call is a text of at most {AFFINITY_BYTES_MAX} bytes");
-                return reply.fail(&Fault::new(FaultCode::InvalidParams, text), None);
-            }
-            context.affinity = shared.affinity(&caller, context.affinity);
-            let mut logged = logged(&shared, params.model.as_str(), call.arrived, &mut context);
-            let call = InferCall { params, payload, deadline, context };
-            match shared.infer(&*cluster, call).await {
+            let inference = Inference::new(&shard.gateway, &caller, envelope);
+            match inference.infer(TensorRequest::new(params, payload)).await {
                 Ok((answer, _room)) => {
                     logged.flight = Some(Flight::from(&answer.report));
-                    logged.end_as(&shared, Ok(()));
+                    logged.end_as(&shard.shared, Ok(()));
                     let mut payload = PayloadBuilder::new();
                     payload.push(answer.payload);
-                    reply.answer(&answer.result, Some(&answer.report), payload);
+                    call.reply.answer(&answer.result, Some(&answer.report), payload);
                 }
-                Err((error, fault)) => {
-                    logged.flight = Some(Flight::failed(error.node(), error.attempts()));
-                    logged.end_as::<()>(&shared, Err(&fault));
-                    reply.fail(&fault, None);
-                }
+                Err(error) => call.reply.fail(&failed(&shard, logged, error), None),
             }
         }))
     }
 
-    fn generate(&self, mut call: Incoming, caller: Caller, row: &'static Row) -> Served {
-        let cluster = Arc::clone(&self.cluster);
-        let shared = Arc::clone(&self.shared);
+    fn generate(&self, mut call: Incoming, caller: Caller) -> Served {
+        let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
-            let mut reply = call.reply;
-            let request = decode_part::<GenerateParams>(&call.params).and_then(|params| {
-                if shared.is_leaving() {
-                    return Err(Fault::new(FaultCode::Draining, "this gateway is leaving: ask another"));
-                }
-                let model = params.model.as_str();
-                rpc::may(&shared, &caller, row, Some(model))?;
-                let cost = Cost { calls: 0, bytes: call.payload.len() as u64, model: Some(model) };
-                shared.charge(&*cluster, &caller, cost, &mut Allowances::default())?;
-                let place = shared.enter_held(caller.charged)?;
-                let logged = logged(&shared, model, call.arrived, &mut call.context);
-                let (params, prompt) = params.received(call.payload)?;
-                Ok((place, logged, TextRequest::forwarded(params, prompt, &cluster.models())))
+            let decoded = decode_part::<GenerateParams>(&call.params).and_then(|params| {
+                let begun = begin(&shard, &params.model, &mut call)?;
+                let (params, prompt) = params.received(std::mem::take(&mut call.payload))?;
+                Ok((begun, GenerationRequest::forwarded(params, prompt, &shard.cluster.models())))
             });
-            let (place, mut logged, request) = match request {
-                Ok(request) => request,
+            let mut reply = call.reply;
+            let ((mut logged, envelope), request) = match decoded {
+                Ok(decoded) => decoded,
                 Err(fault) => return reply.fail(&fault, None),
             };
-            let timeout = call.deadline.map(|deadline| deadline - call.arrived);
-            let begun = shared.generate(&*cluster, Some(place), request, timeout, call.context).await;
-            let mut text = match begun {
+            let mut text = match Inference::new(&shard.gateway, &caller, envelope).generate(request).await {
                 Ok(text) => text,
-                Err((error, fault)) => {
-                    logged.flight = Some(Flight::failed(error.node(), error.attempts()));
-                    logged.end_as::<()>(&shared, Err(&fault));
-                    return reply.fail(&fault, None);
-                }
+                Err(error) => return reply.fail(&failed(&shard, logged, error), None),
             };
-            logged.flight = Some(Flight::failed(Some(text.node()), text.attempts()));
-            logged.end_as(&shared, Ok(()));
+            logged.flight = Some(text.flight());
+            logged.end_as(&shard.shared, Ok(()));
             loop {
                 match text.next().await {
                     Ok(Some(item)) => match reply.item(&item, PayloadBuilder::new()).await {
@@ -189,11 +132,11 @@ impl GatewayRpc {
     }
 
     fn work(&self, call: Incoming, caller: &Caller, work: Work) -> Served {
-        let cluster = Arc::clone(&self.cluster);
-        let shared = Arc::clone(&self.shared);
+        let cluster = Arc::clone(&self.shard.cluster);
+        let shared = Arc::clone(&self.shard.shared);
         let client = caller.charged;
         Served::Later(Box::pin(async move {
-            let _place = match shared.enter(client) {
+            let _permit = match shared.enter(client) {
                 Ok(place) => place,
                 Err(fault) => return call.reply.fail(&fault, None),
             };
@@ -206,21 +149,40 @@ impl GatewayRpc {
     /// The call's row, and who calls, once it is charged.
     fn admit(&self, call: &Incoming) -> Result<(&'static Row, Caller), Fault> {
         // Who calls is told by its certificate alone, so nobody asks where it is.
-        let caller = self.shared.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
+        let caller = self.shard.shared.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
         // Models are charged where they are run.
-        self.shared.charge(&*self.cluster, &caller, Cost::ONE, &mut Allowances::default())?;
+        self.shard.charge(&caller, Cost::ONE)?;
         Ok((table::find(&call.method, Wire::Quic)?, caller))
     }
 }
 
-/// An inference that a peer asks for. It has no id but that of its trace.
-fn logged(shared: &Shared, model: &str, arrived: Instant, context: &mut CallContext) -> LoggedRequest {
+/// Begins the log entry of an inference that a peer asks for, and returns its envelope.
+fn begin(shard: &Shard, model: &ModelName, call: &mut Incoming) -> Result<(LoggedRequest, Envelope), Fault> {
+    if shard.shared.is_leaving() {
+        return Err(Fault::new(FaultCode::Draining, "this gateway is leaving: ask another"));
+    }
+    let mut context = std::mem::take(&mut call.context);
+    if context.affinity.as_ref().is_some_and(|key| key.len() > AFFINITY_BYTES_MAX) {
+        return Err(invalid(format!(
+            "the affinity of a call is a text of at most {AFFINITY_BYTES_MAX} bytes"
+        )));
+    }
+    // It has no id but that of its trace.
     let of_trace = context.traceparent.as_deref().and_then(|text| text.split('-').nth(1)).map(str::to_owned);
     let id = of_trace.unwrap_or_else(|| new_request_id().to_str().unwrap_or_default().to_owned());
-    let mut logged = LoggedRequest::new(id, route::QUIC, arrived);
-    logged.is_for(model);
-    context.traceparent = logged.trace(shared, context.traceparent.take());
-    logged
+    let mut logged = LoggedRequest::new(id, route::QUIC, call.arrived);
+    logged.is_for(model.as_str());
+    context.traceparent = logged.trace(&shard.shared, context.traceparent.take());
+    let timeout = call.deadline.map(|deadline| deadline - call.arrived);
+    let unpaid_bytes = call.payload.len() as u64;
+    Ok((logged, Envelope { context, unpaid_bytes, ..Envelope::new(call.arrived, timeout) }))
+}
+
+/// Logs a failed inference, and returns its fault.
+fn failed(shard: &Shard, mut logged: LoggedRequest, error: InferenceError) -> Fault {
+    logged.flight = error.flight();
+    logged.end_as::<()>(&shard.shared, Err(&error.fault));
+    error.fault
 }
 
 fn finish(call: Incoming, outcome: Result<Given, Fault>) {
@@ -236,16 +198,16 @@ impl Service for GatewayRpc {
             return self.jobs_of_here(call);
         }
         let asked = self.admit(&call).and_then(|(row, caller)| {
-            let asked = rpc::read(&self.shared, &caller, row, &Part(&call.params))?;
+            let asked = rpc::read(&self.shard.shared, &caller, row, &Part(&call.params))?;
             Ok((asked, row, caller))
         });
         let outcome = match asked {
-            Ok((RpcCall::Query(query), ..)) => Ok(rpc::answer_query(&*self.cluster, &self.shared, &query)),
+            Ok((RpcCall::Query(query), ..)) => Ok(rpc::answer_query(&self.shard, &query)),
             Ok((RpcCall::Work(work), _, caller)) => return self.work(call, &caller, work),
-            Ok((RpcCall::Jobs(request), _, caller)) => return self.jobs(call, caller, request),
+            Ok((RpcCall::Jobs(request), _, caller)) => return self.jobs(call, &caller, request),
             Ok((RpcCall::Ready(given), ..)) => Ok(*given),
-            Ok((RpcCall::Infer, row, caller)) => return self.infer(call, caller, row),
-            Ok((RpcCall::Generate, row, caller)) => return self.generate(call, caller, row),
+            Ok((RpcCall::Infer, _, caller)) => return self.infer(call, caller),
+            Ok((RpcCall::Generate, _, caller)) => return self.generate(call, caller),
             Ok((RpcCall::Watch | RpcCall::Discover, row, _)) => Err(table::unserved(row)),
             Err(fault) => Err(fault),
         };

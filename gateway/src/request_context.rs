@@ -1,50 +1,71 @@
-//! One request on its way to a handler: head, body, caller, time.
+//! One HTTP request on its way to a handler: headers, body, caller, timeout.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use http::request::Parts;
-use hyper::body::Incoming;
+use http::{HeaderValue, request::Parts};
 use lineside_wire::{CallContext, Fault, ModelInfo};
 use tokio::time::Instant;
 
 use crate::{
     Cluster,
     auth::{Caller, Cost, Origin, Permission},
-    body::{self, BodyLimits, Reserved},
-    codec, describe,
+    body::{self, BodyLimits, InBody, Reserved},
+    codec,
     errors::{Refusal, shown_name},
-    gateway::{Gateway, RequestState},
+    gateway::Gateway,
     head,
-    jobs::Acting,
-    limit::TooSoon,
+    inference::{Envelope, Inference},
+    limit::Allowances,
+    models,
     route::Target,
-    shared::{Place, Shared, shorter},
+    shared::{Permit, Shared},
     shared_memory::Access,
     text,
 };
 
-/// A request that was let in. Handlers read its body, run what it asks for, and give an answer.
-pub(crate) struct RequestContext<'a, 'v> {
-    pub(crate) gateway: &'a Arc<Gateway>,
-    pub(crate) state: &'a mut RequestState<'v>,
-    pub(crate) head: Parts,
-    pub(crate) body: &'a mut Incoming,
-    /// Where its connection comes from.
-    pub(crate) origin: &'a Origin,
-    pub(crate) caller: Caller,
-    /// The time that the head names.
-    pub(crate) timeout: Option<Duration>,
+/// What handlers learn of a request, and the router needs for its response.
+pub(crate) struct RequestState {
+    pub(crate) id: HeaderValue,
+    pub(crate) arrived: Instant,
+    /// The model that its path or its body names.
+    pub(crate) model: OnceLock<String>,
+    /// What is left of the limits that the request was charged to.
+    pub(crate) left: Allowances,
+    /// Whether the next request on the connection can be read.
+    pub(crate) body_read: bool,
+    /// Whether nobody can say where that next request begins.
+    pub(crate) broken: bool,
 }
 
-impl RequestContext<'_, '_> {
+/// An authenticated request. Handlers read its body, call a service, and return a response.
+pub(crate) struct RequestContext<'a> {
+    pub(crate) gateway: &'a Arc<Gateway>,
+    pub(crate) state: &'a mut RequestState,
+    pub(crate) head: Parts,
+    pub(crate) body: &'a mut InBody,
+    /// Where its connection comes from.
+    pub(crate) origin: &'a Origin,
+    pub(crate) caller: &'a Caller,
+    /// The timeout that the headers name.
+    pub(crate) timeout: Option<Duration>,
+    /// Set when a job runs: the longest time that it may take.
+    pub(crate) job_timeout: Option<Duration>,
+    /// Whether the model in the path has been charged.
+    pub(crate) is_model_paid: bool,
+}
+
+impl<'a> RequestContext<'a> {
     pub(crate) fn cluster(&self) -> &dyn Cluster {
         &*self.gateway.cluster
     }
 
     /// The models of the cluster, of which this one has its whole description.
     pub(crate) async fn described(&self, target: &Target<'_>) -> Arc<[ModelInfo]> {
-        describe::models(self.cluster(), &target.model, target.version.as_deref(), self.deadline(None)).await
+        models::described(self.cluster(), &target.model, target.version.as_deref(), self.deadline(None)).await
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {
@@ -58,30 +79,39 @@ impl RequestContext<'_, '_> {
 
     /// When it must be answered, where its body names `timeout` too.
     pub(crate) fn deadline(&self, timeout: Option<Duration>) -> Instant {
-        // A job may take longer than anybody waits for an answer.
-        if let Some(time) = self.head.extensions.get::<Acting>().and_then(|acting| acting.time) {
-            return self.state.arrived + timeout.map_or(time, |timeout| timeout.min(time));
-        }
-        self.gateway.shared.deadline(self.state.arrived, shorter(self.timeout, timeout))
+        let envelope =
+            Envelope { job_timeout: self.job_timeout, ..Envelope::new(self.state.arrived, self.timeout) };
+        envelope.deadline(&self.gateway.shared, timeout)
     }
 
-    /// What the head says for the calls of this request.
+    /// Returns the inference service for this request.
     ///
     /// # Errors
-    /// Its affinity is none.
-    pub(crate) fn context(&self) -> Result<CallContext, Refusal> {
-        let traceparent = head::traceparent(&self.head.headers);
-        let affinity = self.affinity(None)?;
-        Ok(CallContext { traceparent, affinity, ..CallContext::default() })
+    /// The affinity header is invalid.
+    pub(crate) fn inference(&mut self) -> Result<Inference<'_>, Refusal> {
+        let envelope = self.envelope()?;
+        Ok(Inference::new(self.gateway, self.caller, envelope).over_http(self.state))
     }
 
-    /// Which key draws the request to one node: its body's own, else its head's, else its client where that is set.
+    /// As [`Self::inference`], and frees the headers: they are slices of the connection's read buffer, which hyper reuses
+    /// once nobody holds it.
     ///
     /// # Errors
-    /// The head's is none.
-    pub(crate) fn affinity(&self, own: Option<String>) -> Result<Option<String>, Refusal> {
-        let of_head = head::affinity(&self.head.headers)?;
-        Ok(self.shared().affinity(&self.caller, own.or(of_head)))
+    /// The affinity header is invalid.
+    pub(crate) fn into_inference(self) -> Result<Inference<'a>, Refusal> {
+        let envelope = self.envelope()?;
+        Ok(Inference::new(self.gateway, self.caller, envelope).over_http(self.state))
+    }
+
+    fn envelope(&self) -> Result<Envelope, Refusal> {
+        let (traceparent, affinity) =
+            (head::traceparent(&self.head.headers), head::affinity(&self.head.headers)?);
+        Ok(Envelope {
+            context: CallContext { traceparent, affinity, ..CallContext::default() },
+            job_timeout: self.job_timeout,
+            is_model_paid: self.is_model_paid,
+            ..Envelope::new(self.state.arrived, self.timeout)
+        })
     }
 
     /// Reads the body, unless the gateway is full anyway, and charges its bytes. Compressed ones are unpacked.
@@ -104,7 +134,7 @@ impl RequestContext<'_, '_> {
         (self.state.body_read, self.state.broken) = (collected.is_ok(), collected.is_err());
         let (bytes, room) = collected?;
         let cost = Cost { calls: 0, bytes: bytes.len() as u64, model: None };
-        self.gateway.charge(self.state, &self.caller, cost)?;
+        self.gateway.shared.charge(&*self.gateway.cluster, self.caller, cost, &mut self.state.left)?;
         Ok((bytes, room))
     }
 
@@ -114,11 +144,11 @@ impl RequestContext<'_, '_> {
         Ok((text::utf8(bytes, &mut room)?, room))
     }
 
-    /// A place among the requests that are worked on.
+    /// Takes a permit for this request.
     ///
     /// # Errors
     /// There is none.
-    pub(crate) fn enter(&self) -> Result<Place<'_>, Fault> {
+    pub(crate) fn enter(&self) -> Result<Permit, Fault> {
         self.gateway.shared.enter(self.caller.charged)
     }
 
@@ -130,23 +160,15 @@ impl RequestContext<'_, '_> {
         if let Some(model) = model {
             let _the_first_stays = self.state.model.set(shown_name(model));
         }
-        self.gateway.shared.may(&self.caller, permission, model)
+        self.gateway.shared.may(self.caller, permission, model)
     }
 
     /// What the request may take of shared memory.
     pub(crate) fn shared_memory(&self) -> Access {
         // It runs later, and from this machine, wherever it came from.
-        if self.head.extensions.get::<Acting>().is_some() {
+        if self.job_timeout.is_some() {
             return Err("shared memory is not supported in jobs: send the tensor with the request");
         }
         self.gateway.shared.shared_memory(self.origin.address, &self.head.headers)
-    }
-
-    /// Charges more of the caller, after the one call that every request pays at the gateway.
-    ///
-    /// # Errors
-    /// `RATE_LIMITED`, with the limit that it met.
-    pub(crate) fn charge(&mut self, cost: Cost<'_>) -> Result<(), TooSoon> {
-        self.gateway.charge(self.state, &self.caller, cost)
     }
 }

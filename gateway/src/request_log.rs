@@ -9,7 +9,7 @@ use crate::{
     errors::{self, Refusal, shown_name},
     explain::Flight,
     metrics::CLIENT_GONE,
-    page::recent::Record,
+    recent::Record,
     shared::Shared,
     trace::RequestSpan,
 };

@@ -16,11 +16,9 @@ use std::{borrow::Cow, collections::HashMap, sync::LazyLock};
 use http::{Method, StatusCode};
 use percent_encoding::percent_decode_str;
 
-use crate::{
-    errors::{Refusal, shown_name},
-    jobs::Action,
-    ollama as ollama_api,
-};
+use crate::errors::{Refusal, shown_name};
+pub(crate) use jobs::JobAction;
+pub(crate) use ollama::OllamaAction;
 use operation::{BINARY, EVENTS, FORM, JSON, TEXT};
 pub(crate) use operation::{Content, Operation, Verb};
 
@@ -36,8 +34,8 @@ pub(crate) enum Endpoint {
     Completions,
     OpenAiModels,
     OpenAiModel,
-    Ollama(ollama_api::Action),
-    Jobs(Action),
+    Ollama(OllamaAction),
+    Jobs(JobAction),
     Rpc,
     RpcSocket,
     Models,

@@ -9,8 +9,6 @@ pub(crate) mod texts;
 use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bytes::Bytes;
-use http::Request;
 use lineside_wire::{
     ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Empty, Fault, FaultCode, Health,
     MembersResult, ModelInfo, ModelName, ModelParams, ModelsResult, NodeId, Role, StatisticsParams,
@@ -23,11 +21,13 @@ use tokio::time::Instant;
 use crate::{
     Change, Cluster, Invitation, Order,
     auth::{Caller, Permission},
-    describe,
     errors::known_so_far,
-    oip,
-    page::recent::{Picture, Record},
+    jobs::rpc::JobCall,
+    models,
+    page::feed,
+    recent::{Picture, Record},
     route::Route,
+    services::Shard,
     shared::{Shared, in_time},
 };
 use table::{Method, Row};
@@ -56,8 +56,8 @@ pub(crate) enum RpcCall {
     Watch,
     /// What the methods are, for wires that speak JSON.
     Discover,
-    /// What the same call is over HTTP.
-    Jobs(Request<Bytes>),
+    /// A call of the job service.
+    Jobs(Box<JobCall>),
     /// Answered already.
     Ready(Box<Given>),
 }
@@ -212,7 +212,7 @@ pub(crate) fn read(
         // Of an inference only its own reader knows the model, and asks for itself.
         Method::Infer => return Ok(RpcCall::Infer),
         Method::GenerateText => return Ok(RpcCall::Generate),
-        Method::Jobs(call) => (RpcCall::Jobs(call.request(params.read()?)?), None),
+        Method::Jobs(call) => (RpcCall::Jobs(Box::new(call.read(params.read()?)?)), None),
         Method::ClusterWatch | Method::GatewayWatch | Method::JobsSubscribe => (RpcCall::Watch, None),
         Method::GatewayActivity => (RpcCall::Query(Query::Activity), None),
         Method::RequestsList => {
@@ -247,13 +247,14 @@ pub(crate) fn may(shared: &Shared, caller: &Caller, row: &Row, model: Option<&st
 }
 
 /// Answers a query.
-pub(crate) fn answer_query(cluster: &dyn Cluster, shared: &Shared, query: &Query) -> Given {
+pub(crate) fn answer_query(shard: &Shard, query: &Query) -> Given {
+    let (cluster, shared) = (&*shard.cluster, &shard.shared);
     match query {
         Query::ModelsList => Given::Models(ModelsResult { models: cluster.models().to_vec() }),
         Query::ClusterMembers => Given::Members(cluster.members()),
         Query::ClusterStatus => Given::Status(cluster.status()),
         Query::Health => Given::Health(health(shared.ready(cluster))),
-        Query::Activity => Given::Activity(shared.feed.own_activity(shared)),
+        Query::Activity => Given::Activity(feed::own_activity(&shard.services)),
         Query::Requests(after) => {
             let (requests, errors) = shared.recent.show(*after);
             Given::Requests(RequestsResult { requests, errors })
@@ -269,8 +270,8 @@ pub(crate) async fn work(cluster: &dyn Cluster, work: Work, deadline: Instant) -
     match work {
         Work::ModelsGet(ModelParams { model, version }) => {
             let version = version.map(|version| version.to_string());
-            let models = describe::models(cluster, model.as_str(), version.as_deref(), deadline).await;
-            let found = oip::find(&models, model.as_str(), version.as_deref());
+            let models = models::described(cluster, model.as_str(), version.as_deref(), deadline).await;
+            let found = models::find(&models, model.as_str(), version.as_deref());
             Ok(Given::Model(Box::new(found.map_err(|fault| known_so_far(cluster, fault))?.clone())))
         }
         Work::Order(order, node, by) => {

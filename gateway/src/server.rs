@@ -8,12 +8,17 @@ use std::{
     thread,
 };
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt, stream::FuturesUnordered};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::oneshot;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
-use crate::{Cluster, GatewayConfig, Jobs, accept, gateway::Gateway, jobs, page, shared::Shared, trace};
+use crate::{
+    Cluster, GatewayConfig, Jobs, accept, jobs, page, router,
+    services::{Services, Shard},
+    shared::Shared,
+    trace,
+};
 
 /// Connections that may wait to be accepted: a burst of a whole line's machines after a power cut.
 const BACKLOG: i32 = 1024;
@@ -67,7 +72,7 @@ pub enum GatewayError {
 pub struct GatewayServer {
     http: Port,
     grpc: Option<Port>,
-    shared: Arc<Shared>,
+    services: Arc<Services>,
     cluster: MakeCluster,
 }
 
@@ -84,7 +89,7 @@ impl GatewayServer {
         C: Cluster,
         F: Fn(usize) -> Result<Arc<C>, String> + Send + Sync + 'static,
     {
-        Self::bind_shared(Shared::new(config), cluster)
+        Self::bind_shared(Services::new(Shared::new(config)), cluster)
     }
 
     /// The same with limits and counters that something else already uses, such as a
@@ -92,17 +97,17 @@ impl GatewayServer {
     ///
     /// # Errors
     /// As [`GatewayServer::bind`].
-    pub fn bind_shared<C, F>(shared: Arc<Shared>, cluster: F) -> Result<Self, GatewayError>
+    pub fn bind_shared<C, F>(services: Arc<Services>, cluster: F) -> Result<Self, GatewayError>
     where
         C: Cluster,
         F: Fn(usize) -> Result<Arc<C>, String> + Send + Sync + 'static,
     {
-        let config = shared.config();
+        let config = services.shared.config();
         let shards = config.shards.map_or(1, NonZeroU32::get);
         let http = Port::open("http", config.http, shards)?;
         let grpc = config.grpc.map(|address| Port::open("grpc", address, shards)).transpose()?;
         let cluster = Box::new(move |shard| cluster(shard).map(|cluster| cluster as Arc<dyn Cluster>));
-        Ok(Self { http, grpc, shared, cluster })
+        Ok(Self { http, grpc, services, cluster })
     }
 
     /// Where the gateway listens; with the real port when 0 was asked for.
@@ -120,7 +125,7 @@ impl GatewayServer {
     /// The limits and counters of this gateway.
     #[must_use]
     pub fn shared(&self) -> Arc<Shared> {
-        Arc::clone(&self.shared)
+        Arc::clone(&self.services.shared)
     }
 
     /// Answers until `shutdown`; then says for the time of `notice` that it is not ready, takes no new connection,
@@ -140,23 +145,23 @@ impl GatewayServer {
             let sockets = Sockets { http, grpc: grpc.next(), http_port: self.http.address.port() };
             let (done, ended) = oneshot::channel();
             let cluster = Arc::clone(&cluster);
-            let shared = Arc::clone(&self.shared);
+            let services = Arc::clone(&self.services);
             let leaving = leaving.clone();
             let run = move || {
                 // Fails only when `serve` was dropped, and then nobody wants to know.
-                drop(done.send(run_shard(shard, sockets, &cluster, shared, leaving)));
+                drop(done.send(run_shard(shard, sockets, &cluster, services, leaving)));
             };
             let started = thread::Builder::new().name(format!("lineside-http-{shard}")).spawn(run);
             started.map_err(|error| GatewayError::Start { shard, reason: error.to_string() })?;
             shards.push(until_ended(shard, ended));
         }
-        if let Some(jobs) = self.shared.jobs().cloned() {
+        if let Some(jobs) = self.services.jobs().cloned() {
             // Behind the last shard.
             let shard = shards.len();
             let (done, ended) = oneshot::channel();
-            let shared = Arc::clone(&self.shared);
+            let services = Arc::clone(&self.services);
             let leaving = leaving.clone();
-            let run = move || drop(done.send(run_jobs(shard, &cluster, shared, leaving, jobs)));
+            let run = move || drop(done.send(run_jobs(shard, &cluster, services, leaving, jobs)));
             let started = thread::Builder::new().name("lineside-jobs-run".to_owned()).spawn(run);
             started.map_err(|error| GatewayError::Start { shard, reason: error.to_string() })?;
             shards.push(until_ended(shard, ended));
@@ -184,7 +189,7 @@ async fn until_ended(
 fn run_jobs(
     shard: usize,
     cluster: &MakeCluster,
-    shared: Arc<Shared>,
+    services: Arc<Services>,
     leaving: CancellationToken,
     jobs: Arc<Jobs>,
 ) -> Result<(), GatewayError> {
@@ -193,8 +198,10 @@ fn run_jobs(
     let runtime = runtime.map_err(|error| failed(error.to_string()))?;
     runtime.block_on(async {
         let cluster = cluster(shard).map_err(failed)?;
-        let gateway = Gateway { cluster, shared, leaving, sockets: TaskTracker::new() };
-        jobs::run::serve(Arc::new(gateway), jobs).await;
+        let shard = Shard::new(cluster, services, leaving);
+        let gateway = Arc::clone(&shard.gateway);
+        let router = move |job| router::run_job(Arc::clone(&shard), job).boxed();
+        jobs::run::serve(gateway, jobs, Arc::new(router)).await;
         Ok(())
     })
 }
@@ -204,7 +211,7 @@ fn run_shard(
     shard: usize,
     sockets: Sockets,
     cluster: &MakeCluster,
-    shared: Arc<Shared>,
+    services: Arc<Services>,
     leaving: CancellationToken,
 ) -> Result<(), GatewayError> {
     let failed = |reason: String| GatewayError::Start { shard, reason };
@@ -213,12 +220,12 @@ fn run_shard(
     runtime.block_on(async {
         let listeners = sockets.watched().map_err(|error| failed(error.to_string()))?;
         let cluster = cluster(shard).map_err(failed)?;
-        let gateway = Arc::new(Gateway { cluster, shared, leaving, sockets: TaskTracker::new() });
         let is_first = shard == 0;
+        let shard = Shard::new(cluster, services, leaving);
         tokio::select! {
-            () = accept::serve(listeners, Arc::clone(&gateway), is_first) => {}
-            () = page::feed::run(&gateway), if is_first => {}
-            () = trace::otlp::run(&gateway), if is_first => {}
+            () = accept::serve(listeners, Arc::clone(&shard), is_first) => {}
+            () = page::feed::run(&shard), if is_first => {}
+            () = trace::otlp::run(&shard), if is_first => {}
         }
         Ok(())
     })

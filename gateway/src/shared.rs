@@ -13,26 +13,24 @@ use std::{
 
 use arc_swap::{ArcSwap, Guard};
 use lineside_certs::Clock;
-use lineside_client::{CallError, InferCall, InferReply};
 use lineside_wire::{ApiKey, Executed, Fault, FaultCode, ModelName};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    Check, Cluster, GatewayConfig, Jobs, JobsConfig,
+    Check, Cluster, GatewayConfig,
     auth::{Caller, Cost, KeyRing, Who},
-    body::{Reserved, Room},
-    errors::{call_fault, known_so_far},
-    generation::Conversations,
+    body::Room,
+    inference::Conversations,
     limit::{Allowances, Client, ClientKey, Crowded, Limiter, Limits, Shares, TooSoon, machine_at},
-    metrics::{Metrics, Outcome, RequestCounts},
-    page::{feed::Feed, recent::Recent},
+    metrics::{Metrics, RequestCounts},
+    recent::Recent,
     shared_memory::Regions,
     tls::WebTls,
     trace::Tracer,
 };
 
 /// Time beyond a call's deadline in which the pool's own answer, which knows more, may still come.
-const GRACE: Duration = Duration::from_millis(250);
+pub(crate) const GRACE: Duration = Duration::from_millis(250);
 
 /// When to come again while the gateway's places are taken: most requests take less, so that some are free by then.
 const CROWDED_RETRY_MS: u64 = 500;
@@ -62,8 +60,7 @@ pub struct Shared {
     /// By which keys end: not before this software was built.
     pub(crate) clock: Clock,
     pub(crate) metrics: Metrics,
-    /// What the page shows: the cluster, and the last requests.
-    pub(crate) feed: Feed,
+    /// The last requests, which the web UI shows.
     pub(crate) recent: Recent,
     pub(crate) tracer: Tracer,
     pub(crate) bodies: Arc<Room>,
@@ -76,8 +73,6 @@ pub struct Shared {
     /// Connections by address: as many entries as there are connections, at most. Taken when one comes or goes.
     by_address: Mutex<HashMap<u128, usize>>,
     leaving: AtomicBool,
-    /// What it has taken for later, where it does.
-    jobs: OnceLock<Arc<Jobs>>,
     /// Counts the lists of keys; 0 before the first.
     pub(crate) keys_changed: watch::Sender<u64>,
     /// Why no request is served any more.
@@ -106,7 +101,7 @@ impl Shared {
             names: RandomState::new(),
             clock,
             metrics: Metrics::default(),
-            feed: Feed::default(),
+
             recent: Recent::default(),
             tracer: Tracer::default(),
             bodies: Room::new(config.bodies_bytes_max),
@@ -116,7 +111,7 @@ impl Shared {
             connections: AtomicUsize::new(0),
             by_address: Mutex::default(),
             leaving: AtomicBool::new(false),
-            jobs: OnceLock::new(),
+
             keys_changed: watch::Sender::new(0),
             shut: OnceLock::new(),
             config: ArcSwap::from_pointee(config),
@@ -134,23 +129,6 @@ impl Shared {
         let next = KeyRing::new(keys, &self.keys.load());
         self.keys.store(Arc::new(next));
         self.keys_changed.send_modify(|changes| *changes += 1);
-    }
-
-    /// Has requests taken for later, too. Before the server answers; what comes later changes nothing.
-    pub fn set_jobs(&self, jobs: Arc<Jobs>) {
-        let _the_first_stays = self.jobs.set(jobs);
-    }
-
-    /// Puts other settings of jobs in force: those that can change while they run.
-    pub fn reload_jobs(&self, config: JobsConfig) {
-        if let Some(jobs) = self.jobs() {
-            jobs.reload(config);
-        }
-    }
-
-    /// The jobs that are taken here, if any are.
-    pub fn jobs(&self) -> Option<&Arc<Jobs>> {
-        self.jobs.get()
     }
 
     /// Returns the requests of each model by route, since the start.
@@ -261,22 +239,15 @@ impl Shared {
         }
     }
 
-    /// A place for one request of this client, or "busy" at once.
-    pub(crate) fn enter(&self, client: ClientKey) -> Result<Place<'_>, Fault> {
-        Ok(Place(self, self.take_place(client)?))
-    }
-
-    /// The same for one whose answer goes on when its handler has ended.
-    pub(crate) fn enter_held(self: &Arc<Self>, client: ClientKey) -> Result<HeldPlace, Fault> {
-        let client = self.take_place(client)?;
-        Ok(HeldPlace { shared: Arc::clone(self), client })
-    }
-
-    fn take_place(&self, client: ClientKey) -> Result<Client, Fault> {
+    /// Takes a permit for one request of this client.
+    ///
+    /// # Errors
+    /// `BUSY`, at once: there is none.
+    pub(crate) fn enter(self: &Arc<Self>, client: ClientKey) -> Result<Permit, Fault> {
         let client = self.sharer(client);
         self.in_flight.enter(client).map_err(|crowded| self.crowded(crowded))?;
         self.metrics.in_flight.inc();
-        Ok(client)
+        Ok(Permit { shared: Arc::clone(self), client })
     }
 
     fn give_back(&self, client: Client) {
@@ -348,53 +319,6 @@ impl Shared {
         }
     }
 
-    /// Asks the cluster, and counts what became of it. The answer's bytes have their room.
-    pub(crate) async fn infer(
-        &self,
-        cluster: &dyn Cluster,
-        mut call: InferCall,
-    ) -> Result<(InferReply, Reserved), (CallError, Fault)> {
-        let model = call.params.model.clone();
-        let span = self.trace_call(model.as_str(), &mut call.context);
-        let deadline = call.deadline;
-        let begun = Instant::now();
-        let _pending = self.metrics.pending(&model);
-        // The pool keeps the deadline; this only makes sure that no defect there can hold a client for ever.
-        let answer = tokio::time::timeout_at(deadline + GRACE, cluster.infer(call)).await;
-        let answer = answer.unwrap_or(Err(CallError::Late { attempts: 0, executed: Executed::Maybe }));
-        match answer {
-            Ok(reply) => {
-                let node = reply.report.node;
-                let attempts = reply.report.attempts;
-                if let Some(span) = span {
-                    self.traced_answer(span, &reply.report);
-                }
-                let room = self.bodies.reserve(reply.payload.len()).map_err(has_run);
-                let outcome = match &room {
-                    Ok(_) => Outcome::Answered(&reply.report, begun.elapsed()),
-                    Err(fault) => Outcome::Failed(fault.code, attempts),
-                };
-                self.metrics.inferred(Some(&model), outcome);
-                match room {
-                    Ok(room) => Ok((reply, room)),
-                    Err(fault) => Err((CallError::Refused { node, fault: fault.clone(), attempts }, fault)),
-                }
-            }
-            Err(error) => {
-                let mut fault = known_so_far(cluster, call_fault(&error, || cluster.models()));
-                // Those who were told to wait together do not come back together.
-                fault.retry_after_ms = fault.retry_after_ms.map(|wait| spread(wait, rand::random()));
-                if let Some(span) = span {
-                    self.traced_failure(span, &error, &fault);
-                }
-                let outcome = Outcome::Failed(fault.code, error.attempts());
-                self.metrics.inferred(is_known(&error).then_some(&model), outcome);
-                tracing::debug!(%model, code = fault.code.name(), %error, "an inference failed");
-                Err((error, fault))
-            }
-        }
-    }
-
     /// When a change must be answered of what nodes serve. A large model takes longer to load than a caller waits for an
     /// inference: without a time of its own, a change has as much as the gateway gives anybody.
     pub(crate) fn change_deadline(&self, arrived: Instant, timeout: Option<Duration>) -> Instant {
@@ -436,44 +360,25 @@ pub(crate) fn has_run(fault: Fault) -> Fault {
     Fault { executed: Executed::Yes, ..fault }
 }
 
-/// Whether a failure shows that the cluster has the model. A name that it does not have never becomes a label.
-fn is_known(error: &CallError) -> bool {
-    match error {
-        CallError::UnknownModel { .. } | CallError::UnknownVersion { .. } => false,
-        CallError::NoNode { .. } | CallError::AllBusy { .. } | CallError::Lost { .. } => true,
-        CallError::Late { attempts, .. } => *attempts > 0,
-        CallError::Refused { fault, .. } => fault.code != FaultCode::ModelNotFound,
-    }
-}
-
 fn take(taken: &AtomicUsize, max: usize) -> bool {
     let add = |count: usize| (count < max).then_some(count + 1);
     taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
 }
 
 /// Somewhat later than this, by chance from 0 to 1: at most as much as [`SPREAD`] says.
-fn spread(wait_ms: u64, chance: f64) -> u64 {
+pub(crate) fn spread(wait_ms: u64, chance: f64) -> u64 {
     let wait = Duration::from_millis(wait_ms);
     let told = wait + wait.min(SPREAD_MAX).mul_f64(SPREAD * chance.clamp(0.0, 1.0));
     u64::try_from(told.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
-/// One request's place, free again when dropped.
-pub(crate) struct Place<'a>(&'a Shared, Client);
-
-impl Drop for Place<'_> {
-    fn drop(&mut self) {
-        self.0.give_back(self.1);
-    }
-}
-
-/// A place that belongs to an answer which is still being written.
-pub(crate) struct HeldPlace {
+/// One of the gateway's `in_flight_max` requests, given back when dropped.
+pub(crate) struct Permit {
     shared: Arc<Shared>,
     client: Client,
 }
 
-impl Drop for HeldPlace {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.shared.give_back(self.client);
     }

@@ -22,7 +22,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    oip::{excerpt, invalid},
+    errors::{excerpt, invalid},
     shared::Shared,
 };
 

@@ -38,6 +38,7 @@ use crate::{
     errors::Refusal,
     head,
     request_context::RequestContext,
+    services::Shard,
 };
 use handshake::Declined;
 use session::Asking;
@@ -58,7 +59,7 @@ pub(crate) type Outbox = mpsc::Sender<Out>;
 ///
 /// # Errors
 /// The request asks for no WebSocket, or may not have one.
-pub(crate) fn upgrade(mut ctx: RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(crate) fn upgrade(shard: &Arc<Shard>, mut ctx: RequestContext<'_>) -> Result<Answer, Refusal> {
     let headers = match handshake::accept(&ctx.head) {
         Ok(headers) => headers,
         Err(Declined { refusal, headers }) if headers.is_empty() => return Err(*refusal),
@@ -77,7 +78,7 @@ pub(crate) fn upgrade(mut ctx: RequestContext<'_, '_>) -> Result<Answer, Refusal
     let upgrade = ctx.head.extensions.remove::<OnUpgrade>();
     let upgrade = upgrade.ok_or_else(|| Refusal::bad_request("this connection cannot become a WebSocket"))?;
     let asking = Asking {
-        gateway: Arc::clone(ctx.gateway),
+        shard: Arc::clone(shard),
         id: ctx.state.id.to_str().unwrap_or_default().to_owned(),
         origin: ctx.origin.clone(),
         shown: handshake::shown(&ctx.head.headers),

@@ -26,7 +26,7 @@ use lineside_client::CallError;
 use lineside_wire::{CallContext, Fault, NodeId, RunReport};
 use tokio::{sync::mpsc, time::Instant};
 
-use crate::{errors, page::recent::Record, shared::Shared};
+use crate::{errors, recent::Record, shared::Shared};
 
 /// Spans that wait for the collector: a second of a busy gateway, and about a megabyte.
 const QUEUE_MAX: usize = 4_096;

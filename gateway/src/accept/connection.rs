@@ -27,9 +27,10 @@ use crate::{
         streams::{Sliced, Streams},
     },
     errors::Refusal,
-    gateway::Gateway,
     grpc,
     head::request_id,
+    router,
+    services::Shard,
     shared::Connection,
     tls,
 };
@@ -94,7 +95,7 @@ pub(super) struct AcceptedConn {
     pub(super) stream: TcpStream,
     pub(super) peer: SocketAddr,
     pub(super) serves: Serves,
-    pub(super) gateway: Arc<Gateway>,
+    pub(super) shard: Arc<Shard>,
     /// The order to close, after the notice.
     pub(super) closing: CancellationToken,
     pub(super) place: Connection,
@@ -148,7 +149,7 @@ pub(super) async fn serve(accepted: AcceptedConn) {
     // Small answers must not wait for more to come.
     drop(accepted.stream.set_nodelay(true));
     let (patience, tls_only) = {
-        let config = accepted.gateway.shared.config();
+        let config = accepted.shard.shared.config();
         (Patience::from(&**config), config.tls_only)
     };
     let gives_up = async {
@@ -161,7 +162,7 @@ pub(super) async fn serve(accepted: AcceptedConn) {
     };
     let address = accepted.peer.ip();
     let plain = Origin { address, certificate: None };
-    match (opening, &accepted.gateway.shared.tls) {
+    match (opening, &accepted.shard.shared.tls) {
         (None, _) => {}
         (Some(Opening::Tls), Some(_)) => Box::pin(encrypted(accepted, patience)).await,
         (Some(Opening::Tls), None) => {
@@ -183,7 +184,7 @@ pub(super) async fn serve(accepted: AcceptedConn) {
 }
 
 async fn encrypted(accepted: AcceptedConn, patience: Patience) {
-    let Some(tls) = &accepted.gateway.shared.tls else { return };
+    let Some(tls) = &accepted.shard.shared.tls else { return };
     let tls = Arc::clone(tls);
     let address = accepted.peer.ip();
     let origin = Origin { address, certificate: None };
@@ -191,7 +192,7 @@ async fn encrypted(accepted: AcceptedConn, patience: Patience) {
     let encrypted = match tls.accept(stream).await {
         Ok(encrypted) => encrypted,
         Err(error) => {
-            conn.gateway.shared.metrics.handshakes_failed.inc();
+            conn.shard.shared.metrics.handshakes_failed.inc();
             return tracing::debug!(%address, %error, "a TLS handshake failed");
         }
     };
@@ -203,7 +204,7 @@ async fn encrypted(accepted: AcceptedConn, patience: Patience) {
 
 /// A connection whose protocol is known.
 struct HttpConn {
-    gateway: Arc<Gateway>,
+    shard: Arc<Shard>,
     serves: Serves,
     origin: Origin,
     patience: Patience,
@@ -213,19 +214,19 @@ struct HttpConn {
 
 impl HttpConn {
     fn of(accepted: AcceptedConn, patience: Patience, origin: Origin) -> (Self, TcpStream) {
-        let AcceptedConn { stream, serves, gateway, closing, place, .. } = accepted;
-        (Self { gateway, serves, origin, patience, closing, place }, stream)
+        let AcceptedConn { stream, serves, shard, closing, place, .. } = accepted;
+        (Self { shard, serves, origin, patience, closing, place }, stream)
     }
 
     async fn http1(self, socket: Socket) {
         let stream = WatchedStream::new(socket, Protocol::Http1, self.patience, self.place);
         let guard = stream.guard();
         let service = service_fn(|request| {
-            let gateway = &self.gateway;
+            let shard = &self.shard;
             let guard = &guard;
             let origin = &self.origin;
             async move {
-                let response = answer(gateway, self.serves, guard, origin, request).await;
+                let response = answer(shard, self.serves, guard, origin, request).await;
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     guard.upgraded();
                 }
@@ -259,18 +260,18 @@ impl HttpConn {
     }
 
     async fn http2(self, socket: Socket) {
-        let Self { gateway, serves, origin, patience, closing, place } = self;
+        let Self { shard, serves, origin, patience, closing, place } = self;
         let stream = WatchedStream::new(socket, Protocol::Http2, patience, place);
         let guard = stream.guard();
         let streams = Streams::new(patience.write);
         let address = origin.address;
-        let common = Arc::new((gateway, guard, origin));
+        let common = Arc::new((shard, guard, origin));
         let service = service_fn(move |request| {
             let common = Arc::clone(&common);
             async move {
-                let (gateway, guard, origin) = &*common;
+                let (shard, guard, origin) = &*common;
                 // On the heap: hyper moves this around before it runs it.
-                let response = Box::pin(answer(gateway, serves, guard, origin, request)).await;
+                let response = Box::pin(answer(shard, serves, guard, origin, request)).await;
                 Ok::<_, Infallible>(response.map(Sliced::new))
             }
         });
@@ -319,7 +320,7 @@ fn http2_settings(streams: Streams) -> http2::Builder<Streams> {
 }
 
 async fn answer(
-    gateway: &Arc<Gateway>,
+    shard: &Arc<Shard>,
     serves: Serves,
     guard: &ConnGuard,
     origin: &Origin,
@@ -327,7 +328,7 @@ async fn answer(
 ) -> Response<OutBody> {
     match serves {
         Serves::Grpc { http } if !grpc::is_grpc(request.headers()) => elsewhere(guard, http, request),
-        Serves::All | Serves::Grpc { .. } => gateway.answer(guard, origin, request).await,
+        Serves::All | Serves::Grpc { .. } => router::answer(shard, guard, origin, request).await,
     }
 }
 

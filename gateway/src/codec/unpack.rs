@@ -4,13 +4,12 @@ use std::{io::Write, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use flate2::{Decompress, FlushDecompress, Status, write::GzDecoder};
-use hyper::body::Incoming;
 use lineside_wire::{Fault, FaultCode};
 use tokio::time::Instant;
 
 use super::Encoding;
 use crate::{
-    body::{BodyLimits, Reserved, Room, next, too_long},
+    body::{BodyLimits, InBody, Reserved, Room, next, too_long},
     errors::Refusal,
 };
 
@@ -32,7 +31,7 @@ const UNPACKER_BYTES: usize = 96 << 10;
 /// # Errors
 /// As for one that is not; and when it is not what it claims to be.
 pub(crate) async fn collect(
-    body: &mut Incoming,
+    body: &mut InBody,
     encoding: Encoding,
     limits: BodyLimits,
     room: &Arc<Room>,

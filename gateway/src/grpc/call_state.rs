@@ -6,7 +6,7 @@ use std::{
 };
 
 use http::{HeaderMap, StatusCode};
-use lineside_wire::{Fault, NodeId};
+use lineside_wire::{CallContext, Fault, NodeId};
 use tokio::time::Instant;
 use tonic::{Response, Status, codec::CompressionEncoding};
 
@@ -23,6 +23,7 @@ use crate::{
     explain::Flight,
     gateway::Gateway,
     head,
+    inference::{Envelope, Inference, InferenceError},
     limit::ClientKey,
     request_log::{Ended, LoggedRequest},
     route,
@@ -41,7 +42,7 @@ pub(super) struct CallState {
     id: String,
     /// The time that the client names.
     pub(super) timeout: Option<Duration>,
-    pub(super) traceparent: Option<String>,
+    traceparent: Option<String>,
     affinity: Option<String>,
     /// What it may take of shared memory.
     pub(super) memory: Access,
@@ -86,7 +87,7 @@ impl CallState {
             None
         } else {
             let caller = shared.caller(origin, headers).map_err(|refusal| status::of_refusal(&refusal))?;
-            gateway.charge_more(&caller, Cost::ONE).map_err(status::of_fault)?;
+            gateway.charge(&caller, Cost::ONE).map_err(status::of_fault)?;
             Some(caller)
         };
         let named = head::timeout(headers, shared.config().deadline_max)
@@ -145,14 +146,20 @@ impl CallState {
         self.shared().may(caller, permission, model).map_err(status::of_fault)
     }
 
-    fn note_tries(&self, logged: &mut LoggedRequest, flight: Flight) {
+    pub(super) fn note_tries(&self, logged: &mut LoggedRequest, flight: Flight) {
         logged.flight = Some(flight);
         // Of a stream's inferences the first one counts.
         let _ = self.flight.set(flight);
     }
 
-    /// One message that asks for an inference, with the `traceparent` for what it asks of nodes.
-    pub(super) fn logged(&self, message: &Message) -> (LoggedRequest, Option<String>) {
+    /// Begins the log entry of one message, and returns its envelope. `calls` are charged for it, and `latest` is the
+    /// deadline of its stream.
+    pub(super) fn begin(
+        &self,
+        message: &Message,
+        calls: u32,
+        latest: Option<Instant>,
+    ) -> (LoggedRequest, Envelope) {
         let Message { request, arrived, .. } = message;
         let id = match request::id(&request.id) {
             Some("") | None => self.id.clone(),
@@ -161,7 +168,14 @@ impl CallState {
         let mut logged = LoggedRequest::new(id, route::GRPC, *arrived);
         logged.is_for(&request.model_name);
         let traceparent = logged.trace(self.shared(), self.traceparent.clone());
-        (logged, traceparent)
+        let envelope = Envelope {
+            stream_deadline: latest,
+            context: CallContext { traceparent, affinity: self.affinity.clone(), ..CallContext::default() },
+            unpaid_calls: calls,
+            unpaid_bytes: message.bytes,
+            ..Envelope::new(*arrived, self.timeout)
+        };
+        (logged, envelope)
     }
 
     /// What is known of the one inference of a call.
@@ -207,9 +221,10 @@ impl CallState {
         calls: u32,
         latest: Option<Instant>,
     ) -> Result<Inferred, Status> {
-        let mut logged = self.logged(&message);
-        let inferred = self.run_logged(message, caller, calls, latest, &mut logged).await;
-        self.end_logged(logged.0, &inferred);
+        let (mut logged, envelope) = self.begin(&message, calls, latest);
+        let inferred =
+            self.run_logged(Inference::new(&self.gateway, caller, envelope), message, &mut logged).await;
+        self.end_logged(logged, &inferred);
         inferred
     }
 
@@ -219,38 +234,28 @@ impl CallState {
         logged.end(self.shared(), &ended);
     }
 
+    /// Logs the attempts of a failed inference, and returns its status.
+    pub(super) fn failed(&self, logged: &mut LoggedRequest, error: InferenceError) -> Status {
+        error.flight().into_iter().for_each(|flight| self.note_tries(logged, flight));
+        status::of_inference(error)
+    }
+
     async fn run_logged(
         &self,
-        message: Message,
-        caller: &Caller,
-        calls: u32,
-        latest: Option<Instant>,
-        (logged, traceparent): &mut (LoggedRequest, Option<String>),
+        inference: Inference<'_>,
+        Message { request, mut room, .. }: Message,
+        logged: &mut LoggedRequest,
     ) -> Result<Inferred, Status> {
-        let shared = self.shared();
-        let Message { request, mut room, bytes, arrived } = message;
         let mut understood = request::read(request, &self.memory).map_err(status::of_fault)?;
-        shared.may(caller, Permission::Infer, Some(understood.model())).map_err(status::of_fault)?;
-        let cost = Cost { calls, bytes, model: Some(understood.model()) };
-        self.gateway.charge_more(caller, cost).map_err(status::of_fault)?;
-        let _place = shared.enter(caller.charged).map_err(status::of_fault)?;
         // What came packed takes more than what came.
         let unpacked = if self.packed.is_some() { understood.sliced } else { 0 };
         room.grow(understood.made + unpacked).map_err(status::of_fault)?;
-        let deadline = shared.deadline(arrived, shorter(self.timeout, understood.timeout()));
-        let deadline = latest.map_or(deadline, |latest| latest.min(deadline));
         let id = std::mem::take(&mut understood.id);
         let memory = std::mem::take(&mut understood.memory);
-        let mut call = understood.call(deadline, traceparent.take());
-        let affinity = call.context.affinity.take().or_else(|| self.affinity.clone());
-        call.context.affinity = shared.affinity(caller, affinity);
-        let answered = shared.infer(self.cluster(), call).await;
+        let outcome = inference.infer(understood.into_request()).await;
         // The request is no longer held, so the answer may take its room.
         drop(room);
-        let (reply, room) = answered.map_err(|(error, fault)| {
-            self.note_tries(logged, Flight::failed(error.node(), error.attempts()));
-            status::of_call(&error, fault)
-        })?;
+        let (reply, room) = outcome.map_err(|error| self.failed(logged, error))?;
         self.note_tries(logged, Flight::from(&reply.report));
         let node = reply.report.node;
         let attempts = reply.report.attempts;
@@ -277,7 +282,7 @@ fn grpc_timeout(headers: &HeaderMap) -> Result<Option<Duration>, Fault> {
     const DIGITS_MAX: usize = 8;
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
     let wrong =
-        || crate::oip::invalid("grpc-timeout must be one to eight digits and a unit: H, M, S, m, u or n");
+        || crate::errors::invalid("grpc-timeout must be one to eight digits and a unit: H, M, S, m, u or n");
     let (unit, digits) = value.as_bytes().split_last().ok_or_else(wrong)?;
     let is_number = (1..=DIGITS_MAX).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
     let number = digits.iter().fold(0, |number, digit| number * 10 + u64::from(digit.wrapping_sub(b'0')));

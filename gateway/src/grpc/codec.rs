@@ -16,7 +16,7 @@ use tonic::{
 use tonic_prost::{ProstCodec, ProstEncoder};
 
 use super::{generated::inference::ModelInferRequest, status};
-use crate::oip::invalid;
+use crate::errors::invalid;
 
 /// Most parameters of a request, of one input or of one output: as in the REST form.
 pub(super) const PARAMETERS_MAX: usize = 64;

@@ -18,7 +18,8 @@ use super::generated::inference::{
     repository_index_response::ModelIndex,
 };
 use crate::{
-    oip::{ModelMetadata, excerpt, invalid},
+    errors::{excerpt, invalid},
+    oip::ModelMetadata,
     rest,
 };
 

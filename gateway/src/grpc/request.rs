@@ -6,12 +6,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use lineside_client::{InferCall, InferReply};
+use lineside_client::InferReply;
 use lineside_wire::{
-    CallContext, Datatype, Fault, InferParams, Limits, ModelName, ModelVersion, Parameter, Parameters,
-    PayloadBuilder, Shape, TENSORS_MAX, TensorHeader, bytes_tensor, split_tensors,
+    Datatype, Fault, InferParams, Limits, ModelName, ModelVersion, Parameter, Parameters, PayloadBuilder,
+    Shape, TENSORS_MAX, TensorHeader, bytes_tensor, split_tensors,
 };
-use tokio::time::Instant;
 
 use super::generated::inference::{
     InferParameter, InferTensorContents, ModelInferRequest, ModelInferResponse,
@@ -20,8 +19,9 @@ use super::generated::inference::{
     model_infer_response::InferOutputTensor,
 };
 use crate::{
-    errors::{broken_answer, unknown_model},
-    oip::{Settings, check_name, dims_of, excerpt, invalid},
+    errors::{broken_answer, excerpt, invalid, unknown_model},
+    inference::TensorRequest,
+    oip::{Settings, check_name, dims_of},
     shared_memory::{Access, Destination, Place},
 };
 
@@ -45,10 +45,6 @@ pub(super) struct Understood {
 }
 
 impl Understood {
-    pub(super) fn model(&self) -> &str {
-        self.params.model.as_str()
-    }
-
     /// The id, the params, and the bytes of each input.
     pub(super) fn into_parts(self) -> (String, InferParams, Vec<Bytes>) {
         // Between two inputs there may be filling.
@@ -59,21 +55,15 @@ impl Understood {
         (self.id, self.params, bytes.unwrap_or_default())
     }
 
-    /// The limit of time that the request itself names.
-    pub(super) const fn timeout(&self) -> Option<Duration> {
-        self.settings.timeout
+    /// Returns the timeout and the affinity among the parameters.
+    pub(super) fn scheduling(&self) -> (Option<Duration>, Option<String>) {
+        (self.settings.timeout, self.settings.affinity.clone())
     }
 
-    pub(super) fn call(self, deadline: Instant, traceparent: Option<String>) -> InferCall {
-        let Self { params, payload, settings, .. } = self;
-        let context = CallContext {
-            traceparent,
-            priority: settings.priority,
-            session: settings.session,
-            affinity: settings.affinity,
-            ..CallContext::default()
-        };
-        InferCall { params, payload, deadline, context }
+    pub(super) fn into_request(self) -> TensorRequest {
+        let Self { params, payload, settings: Settings { timeout, priority, session, affinity, .. }, .. } =
+            self;
+        TensorRequest { params, payload, timeout, priority, session, affinity }
     }
 }
 

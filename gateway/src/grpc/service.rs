@@ -14,8 +14,9 @@ use super::{
 use crate::{
     Change,
     auth::Permission,
-    describe,
-    oip::{self, EXTENSIONS, ModelMetadata, excerpt, invalid},
+    errors::{excerpt, invalid},
+    models::{described, find, takes_requests},
+    oip::{EXTENSIONS, ModelMetadata},
     rest::{self, IndexRow, LogSettings, ModelConfig, Outcome},
     shared::in_time,
     shared_memory::{RegionStatus, Regions, Registration, served},
@@ -42,7 +43,7 @@ fn named(version: &str) -> Option<&str> {
 impl Inference {
     /// The models of the cluster, of which this one has its whole description.
     async fn described(&self, name: &str, version: &str) -> Arc<[ModelInfo]> {
-        describe::models(self.0.cluster(), name, named(version), self.0.deadline()).await
+        described(self.0.cluster(), name, named(version), self.0.deadline()).await
     }
 
     /// The regions of shared memory, for who may use them.
@@ -60,7 +61,7 @@ impl Inference {
         state.may(permission, Some(name))?;
         let (model, _) = request::target(name, "").map_err(status::of_fault)?;
         let params = ChangeParams { model, version: None, nodes: Vec::new() };
-        let _place = state.shared().enter(state.client()).map_err(status::of_fault)?;
+        let _permit = state.shared().enter(state.client()).map_err(status::of_fault)?;
         let deadline = state.change_deadline();
         let changed = in_time(deadline, state.cluster().change(change, params, deadline)).await;
         let result = changed.map_err(status::of_fault)?;
@@ -88,8 +89,8 @@ impl GrpcInferenceService for Inference {
         self.0.may(Permission::Models, Some(&name))?;
         let models = self.0.cluster().models();
         // Clients ask this of models that are still to come: that is no error.
-        let found = oip::find(&models, &name, named(&version));
-        let ready = found.is_ok_and(oip::takes_requests);
+        let found = find(&models, &name, named(&version));
+        let ready = found.is_ok_and(takes_requests);
         Ok(Response::new(ModelReadyResponse { ready }))
     }
 
@@ -108,7 +109,7 @@ impl GrpcInferenceService for Inference {
         let ModelMetadataRequest { name, version } = request.into_inner();
         self.0.may(Permission::Models, Some(&name))?;
         let models = self.described(&name, &version).await;
-        let model = oip::find(&models, &name, named(&version)).map_err(status::of_fault)?;
+        let model = find(&models, &name, named(&version)).map_err(status::of_fault)?;
         let metadata = ModelMetadata::of(model, &models).map_err(status::of_fault)?;
         Ok(Response::new(models::metadata(&metadata)))
     }
@@ -128,7 +129,7 @@ impl GrpcInferenceService for Inference {
         let ModelConfigRequest { name, version } = request.into_inner();
         self.0.may(Permission::Models, Some(&name))?;
         let models = self.described(&name, &version).await;
-        let model = oip::find(&models, &name, named(&version)).map_err(status::of_fault)?;
+        let model = find(&models, &name, named(&version)).map_err(status::of_fault)?;
         Ok(Response::new(ModelConfigResponse { config: Some(models::config(ModelConfig::of(model))) }))
     }
 
@@ -142,11 +143,11 @@ impl GrpcInferenceService for Inference {
         state.may(Permission::Statistics, asked)?;
         let mut params = StatisticsParams::default();
         if let Some(name) = asked {
-            oip::find(&state.cluster().models(), name, named(&version)).map_err(status::of_fault)?;
+            find(&state.cluster().models(), name, named(&version)).map_err(status::of_fault)?;
             let (model, version) = request::target(name, &version).map_err(status::of_fault)?;
             params = StatisticsParams { model: Some(model), version };
         }
-        let _place = state.shared().enter(state.client()).map_err(status::of_fault)?;
+        let _permit = state.shared().enter(state.client()).map_err(status::of_fault)?;
         let deadline = state.deadline();
         let counted = in_time(deadline, state.cluster().statistics(params, deadline)).await;
         let counted = counted.map_err(status::of_fault)?;

@@ -1,7 +1,6 @@
 //! Faults in gRPC's words. The only place that knows both tables.
 
 use http::HeaderMap;
-use lineside_client::CallError;
 use lineside_wire::{Executed, FAULT_MESSAGE_BYTES_MAX, Fault, FaultCode, NodeId};
 use tonic::{
     Code, Status,
@@ -11,6 +10,7 @@ use tonic::{
 use crate::{
     errors::{self, Refusal, whole_seconds},
     head,
+    inference::InferenceError,
     metrics::CLIENT_GONE,
     request_log::Ended,
 };
@@ -71,14 +71,15 @@ pub(super) fn of_fault(mut fault: Fault) -> Status {
     status
 }
 
-/// The status for a call that failed with this fault.
-pub(super) fn of_call(error: &CallError, fault: Fault) -> Status {
-    let mut status = of_fault(fault);
-    if let Some(node) = error.node() {
+/// The status for an inference that failed.
+pub(super) fn of_inference(error: InferenceError) -> Status {
+    let flight = error.flight();
+    let mut status = of_fault(error.fault);
+    if let Some(node) = flight.and_then(|flight| flight.node) {
         status.metadata_mut().insert(NODE, digits(node));
     }
-    if error.attempts() > 0 {
-        status.metadata_mut().insert(ATTEMPTS, MetadataValue::from(u64::from(error.attempts())));
+    if let Some(flight) = flight.filter(|flight| flight.attempts > 0) {
+        status.metadata_mut().insert(ATTEMPTS, MetadataValue::from(u64::from(flight.attempts)));
     }
     status
 }

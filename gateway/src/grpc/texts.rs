@@ -2,9 +2,7 @@
 //! stream a message for each token.
 
 use bytes::Bytes;
-use lineside_wire::{
-    CallContext, Datatype, Fault, ModelVersion, Parameter, Parameters, bytes_elements, bytes_tensor,
-};
+use lineside_wire::{Datatype, Fault, ModelVersion, Parameter, Parameters, bytes_elements, bytes_tensor};
 use serde_json::value::to_raw_value;
 use tokio::time::Instant;
 use tonic::Status;
@@ -13,14 +11,11 @@ use super::{
     call_state::{CallState, Message},
     generated::inference::{ModelInferRequest, ModelInferResponse, model_infer_response::InferOutputTensor},
     request::{self, Understood, parameter},
-    status,
 };
 use crate::{
-    auth::{Caller, Cost, Permission},
-    explain::Flight,
-    generation::{self, Prompt, RunningText, TextOptions, TextRequest},
-    oip::invalid,
-    request_log::LoggedRequest,
+    auth::Caller,
+    errors::invalid,
+    inference::{Generation, GenerationOptions, GenerationRequest, Inference, InferenceError, Prompt},
     shared::shorter,
 };
 
@@ -33,7 +28,7 @@ const STREAM: &str = "stream";
 
 /// A text on its way, and what its messages say of themselves.
 pub(super) struct StreamedText {
-    pub(super) text: RunningText,
+    pub(super) text: Generation,
     pub(super) head: TextHead,
 }
 
@@ -84,48 +79,38 @@ impl CallState {
         calls: u32,
         latest: Option<Instant>,
     ) -> Result<StreamedText, Status> {
-        let mut logged = self.logged(&message);
-        let begun = self.generate_logged(message, caller, calls, latest, &mut logged).await;
-        self.end_logged(logged.0, &begun);
-        begun
+        let (mut logged, envelope) = self.begin(&message, calls, latest);
+        let started = self.start(Inference::new(&self.gateway, caller, envelope), message).await;
+        let started = started.map_err(|error| self.failed(&mut logged, error));
+        if let Ok(started) = &started {
+            self.note_tries(&mut logged, started.text.flight());
+        }
+        self.end_logged(logged, &started);
+        started
     }
 
-    async fn generate_logged(
+    async fn start(
         &self,
+        mut inference: Inference<'_>,
         message: Message,
-        caller: &Caller,
-        calls: u32,
-        latest: Option<Instant>,
-        (logged, traceparent): &mut (LoggedRequest, Option<String>),
-    ) -> Result<StreamedText, Status> {
-        let shared = self.shared();
-        let Message { request, room, bytes, .. } = message;
-        let understood = request::read(request, &self.memory).map_err(status::of_fault)?;
-        let model = Some(understood.model());
-        shared.may(caller, Permission::Infer, model).map_err(status::of_fault)?;
-        self.gateway.charge_more(caller, Cost { calls, bytes, model }).map_err(status::of_fault)?;
-        let place = shared.enter_held(caller.charged).map_err(status::of_fault)?;
-        let timeout = shorter(self.timeout, understood.timeout());
-        let left = latest.map(|latest| latest.saturating_duration_since(Instant::now()));
-        let (request, head) = self.text_request(understood, caller).map_err(status::of_fault)?;
-        drop(room);
-        let context = CallContext { traceparent: traceparent.take(), ..CallContext::default() };
-        let timeout = shorter(timeout, left);
-        let begun = shared.generate(self.cluster(), Some(place), request, timeout, context).await;
-        let text = begun.map_err(|(error, fault)| {
-            logged.flight = Some(Flight::failed(error.node(), error.attempts()));
-            status::of_call(&error, fault)
-        })?;
-        logged.flight = Some(Flight::failed(Some(text.node()), text.attempts()));
-        Ok(StreamedText { text, head })
+    ) -> Result<StreamedText, InferenceError> {
+        let understood = request::read(message.request, &self.memory)?;
+        let (timeout, affinity) = understood.scheduling();
+        let envelope = &mut inference.envelope;
+        envelope.timeout = shorter(envelope.timeout, timeout);
+        envelope.context.affinity = affinity.or(envelope.context.affinity.take());
+        let (request, head) = Self::text_request(&inference, understood)?;
+        drop(message.room);
+        Ok(StreamedText { text: inference.generate(request).await?, head })
     }
 
     fn text_request(
-        &self,
+        inference: &Inference<'_>,
         understood: Understood,
-        caller: &Caller,
-    ) -> Result<(TextRequest, TextHead), Fault> {
+    ) -> Result<(GenerationRequest, TextHead), Fault> {
         let (id, params, payload) = understood.into_parts();
+        let version = params.version.map(|version| version.to_string());
+        let model = inference.language_model(Some(params.model.as_str()), version.as_deref())?;
         let inputs: Vec<_> = params.inputs.iter().filter(|input| input.name != STREAM).collect();
         let [input] = inputs[..] else {
             return Err(invalid(format!("{} takes one input, {INPUT}", params.model)));
@@ -141,17 +126,13 @@ impl CallState {
         let wanted = || invalid(format!("{INPUT} must be one element of BYTES, a text in UTF-8"));
         let prompt = to_raw_value(text.ok_or_else(wanted)?).expect("a text is JSON");
         let options = options(&params.parameters)?;
-        let models = caller.visible_models(self.cluster().models());
-        let version = params.version.map(|version| version.to_string());
-        let found = generation::find(&models, Some(params.model.as_str()), version.as_deref())?;
-        let head = TextHead { id, model: params.model.as_str().to_owned(), version: found.0.version };
-        let request =
-            TextRequest::new(found, version.is_some(), &options, &Prompt::Text { prompt: &prompt })?;
+        let head = TextHead { id, model: params.model.as_str().to_owned(), version: model.version };
+        let request = GenerationRequest::new(&model, &options, &Prompt::Text { prompt: &prompt })?;
         Ok((request, head))
     }
 }
 
-fn options(parameters: &Parameters) -> Result<TextOptions, Fault> {
+fn options(parameters: &Parameters) -> Result<GenerationOptions, Fault> {
     let json = serde_json::to_vec(parameters).expect("numbers and texts are JSON");
-    serde_json::from_slice(&json).map_err(|error| invalid(format!("the parameters: {error}")))
+    GenerationOptions::parse(&json).map_err(|error| invalid(format!("the parameters: {error}")))
 }

@@ -3,11 +3,9 @@
 //! They lie nowhere. Each is read out of the jobs while it is sent, piece by piece, so that the longest batch takes no more
 //! memory than a short one, whichever gateway keeps it.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use http::{HeaderName, HeaderValue, Request, Response, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use lineside_jobs::{Job, JobId, Page, Position, Status};
@@ -17,13 +15,17 @@ use serde_json::{
     value::{RawValue, to_raw_value},
 };
 
-use super::{Acting, Jobs, endpoints, endpoints::parameter, files::FILE, replay, run, submit::refused};
+use super::{
+    JobService, Jobs,
+    files::FILE,
+    request::{self, FileId, JobRequest},
+    service,
+    submit::refused,
+};
 use crate::{
     answer::Answer,
     body::{BodyError, OutBody, Pieces},
     errors::Refusal,
-    gateway::Gateway,
-    request_context::RequestContext,
 };
 
 /// From this length on a piece is sent, in bytes; one long answer is in one piece.
@@ -37,7 +39,7 @@ const CURSOR: HeaderName = HeaderName::from_static("x-lineside-cursor");
 
 /// The files that a batch makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Which {
+pub(crate) enum Which {
     /// Of what succeeded.
     Output,
     /// Of what failed or was cancelled.
@@ -58,11 +60,6 @@ impl Which {
         [Self::Output, Self::Errors].into_iter().find(|which| id.ends_with(which.end()))
     }
 
-    /// The same of a path such as `/v1/files/ID/content`.
-    pub(super) fn of_file(path: &str) -> Option<Self> {
-        Self::of(path.split('/').nth(3)?)
-    }
-
     /// Its id.
     pub(super) fn file(self, batch: JobId) -> String {
         format!("{FILE}{batch}{}", self.end())
@@ -76,20 +73,14 @@ impl Which {
     }
 }
 
-/// Whether somebody asks for all of such a file, and not for a piece.
-pub(super) fn is_whole(ctx: &RequestContext<'_, '_>) -> bool {
-    let query = ctx.head.uri.query().unwrap_or_default();
-    Which::of_file(ctx.head.uri.path()).is_some() && parameter(query, "cursor").is_none()
-}
-
 /// One piece, from the gateway that keeps the jobs.
 pub(super) async fn piece(
-    ctx: &RequestContext<'_, '_>,
+    service: &JobService,
     jobs: &Jobs,
     batch: JobId,
     which: Which,
+    begin: Option<Position>,
 ) -> Result<Answer, Refusal> {
-    let begin = endpoints::cursor(ctx.head.uri.query().unwrap_or_default())?;
     let mut behind = begin.unwrap_or(Position::LATEST);
     let mut lines = Vec::new();
     let mut is_last = false;
@@ -109,7 +100,7 @@ pub(super) async fn piece(
             behind = Position::of(&job);
         }
     }
-    let room = ctx.shared().bodies.reserve(lines.len())?;
+    let room = service.shared().bodies.reserve(lines.len())?;
     let next = HeaderValue::try_from(behind.to_string()).expect("numbers are ASCII");
     let headers = if is_last { Vec::new() } else { vec![(CURSOR, next)] };
     Ok(Answer { headers, ..Answer::text(StatusCode::OK, "application/octet-stream", lines).holding(room) })
@@ -158,28 +149,20 @@ fn in_one_line(answer: &str) -> Box<RawValue> {
 
 /// Where a client is in such a file.
 struct Reader {
-    gateway: Arc<Gateway>,
-    acting: Acting,
-    path: String,
+    service: JobService,
+    file: FileId,
     /// Behind this the next piece begins; `None` after the last one.
-    behind: Option<String>,
+    behind: Option<Position>,
 }
 
 /// The whole file, wherever its batch is kept.
-pub(super) async fn whole(ctx: &RequestContext<'_, '_>) -> Result<Answer, Refusal> {
-    let mut reader = Reader {
-        gateway: Arc::clone(ctx.gateway),
-        acting: Acting::for_caller(&ctx.caller),
-        path: ctx.head.uri.path().to_owned(),
-        behind: Some(Position::LATEST.to_string()),
-    };
-    let first = match reader.next().await {
-        Some(Ok(first)) if first.status() == StatusCode::OK => first,
-        Some(Ok(refused)) => return endpoints::as_it_was(ctx.shared(), run::stored(refused)),
-        Some(Err(error)) => return Err(refused(lineside_jobs::StoreError::Broken(error))),
-        None => return Err(endpoints::gone()),
-    };
-    let first = reader.frame(Ok(first));
+pub(super) async fn whole(service: JobService, file: FileId) -> Result<Answer, Refusal> {
+    let mut reader = Reader { service, file, behind: Some(Position::LATEST) };
+    let first = reader.next().await.ok_or_else(service::gone)?;
+    if first.status != StatusCode::OK {
+        return service::as_it_was(reader.service.shared(), first);
+    }
+    let first = reader.frame(first);
     let rest = stream::unfold(reader, |mut reader| async move {
         let piece = reader.next().await?;
         Some((reader.frame(piece), reader))
@@ -190,26 +173,20 @@ pub(super) async fn whole(ctx: &RequestContext<'_, '_>) -> Result<Answer, Refusa
 
 impl Reader {
     /// The next piece; `None` at the end.
-    async fn next(&mut self) -> Option<Result<Response<Bytes>, String>> {
-        let behind = self.behind.take()?;
-        let target = format!("{}?cursor={behind}", self.path);
-        let request = Request::builder().uri(target).body(Bytes::new()).ok()?;
-        let piece = replay::send(&self.gateway, &self.acting, request).await;
-        if let Ok(piece) = &piece {
-            let next = piece.headers().get(CURSOR);
-            self.behind = next.and_then(|next| next.to_str().ok()).map(ToOwned::to_owned);
-        }
+    async fn next(&mut self) -> Option<lineside_jobs::Answer> {
+        let piece = self.service.fetch(JobRequest::FileContent(self.file, Some(self.behind.take()?))).await;
+        let cursor = piece.headers.iter().find(|(name, _)| CURSOR == **name);
+        self.behind = cursor.and_then(|(_, cursor)| request::position(cursor));
         Some(piece)
     }
 
     /// The piece on its way to the client. An error breaks the answer off, so that nobody takes a part for the whole.
-    fn frame(&self, piece: Result<Response<Bytes>, String>) -> Result<Frame<Bytes>, BodyError> {
-        let piece = piece?;
-        if piece.status() != StatusCode::OK {
-            return Err(format!("a piece of the answers cannot be read: {}", piece.status()).into());
+    fn frame(&self, piece: lineside_jobs::Answer) -> Result<Frame<Bytes>, BodyError> {
+        if piece.status != StatusCode::OK {
+            return Err(format!("a piece of the answers cannot be read: {}", piece.status).into());
         }
-        let piece = piece.into_body();
-        let room = self.gateway.shared.bodies.reserve(piece.len()).map_err(|fault| fault.message)?;
+        let piece = piece.body;
+        let room = self.service.shared().bodies.reserve(piece.len()).map_err(|fault| fault.message)?;
         let held = Pieces::new(piece, Vec::new()).holding(room).next();
         Ok(Frame::data(held.unwrap_or_default()))
     }

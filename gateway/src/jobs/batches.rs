@@ -13,14 +13,20 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json, value::RawValue};
 
 use super::{
-    Jobs,
+    JobService, Jobs,
     answers::Which,
-    endpoints::gone,
     files::{self, BATCH, found, seconds},
     now,
+    service::gone,
     submit::{self, Scope, refused},
 };
-use crate::{answer::Answer, aside, errors::Refusal, oip, request_context::RequestContext, text};
+use crate::{
+    answer::Answer,
+    aside,
+    errors::{Refusal, invalid},
+    request_context::RequestContext,
+    text,
+};
 
 /// Requests in one batch, as OpenAI has it.
 const PARTS_MAX: usize = 50_000;
@@ -58,14 +64,15 @@ struct Line {
 }
 
 /// `POST /v1/batches`.
-pub(super) async fn create(ctx: &mut RequestContext<'_, '_>, jobs: &Arc<Jobs>) -> Result<Answer, Refusal> {
+pub(super) async fn create(ctx: &mut RequestContext<'_>, service: &JobService) -> Result<Answer, Refusal> {
+    let jobs = service.local()?;
     let (body, _room) = ctx.json().await?;
     let new: NewBatch = serde_json::from_slice(&body)
-        .map_err(|error| text::or_encoding(&body, oip::invalid(format!("the body is no batch: {error}"))))?;
-    let lines = files::read(ctx, "input_file_id", &new.input_file_id).await?;
+        .map_err(|error| text::or_encoding(&body, invalid(format!("the body is no batch: {error}"))))?;
+    let lines = files::read(service, "input_file_id", &new.input_file_id).await?;
     let room = ctx.shared().bodies.reserve(lines.len())?;
     let number = rand::random();
-    let scope = Scope::of(ctx);
+    let scope = Scope::of(service.gateway.as_ref(), &service.caller);
     let parts = aside::run(lines.len(), move || parts(&scope, &lines, number)).await?;
     let NewBatch { input_file_id, endpoint, metadata } = new;
     let head = BatchHead { endpoint, input_file_id, metadata, total: parts.len() as u64 };
@@ -183,13 +190,9 @@ pub(super) async fn batch(jobs: &Jobs, document: &Document) -> Result<Value, Ref
 }
 
 /// `GET /v1/batches/{id}` and `POST …/cancel`.
-pub(super) async fn get(
-    ctx: &RequestContext<'_, '_>,
-    jobs: &Jobs,
-    id: JobId,
-    cancels: bool,
-) -> Result<Answer, Refusal> {
-    let document = found(ctx, jobs, Kind::Batch, id).await?;
+pub(super) async fn get(service: &JobService, id: JobId, cancels: bool) -> Result<Answer, Refusal> {
+    let jobs = service.local()?;
+    let document = found(service, Kind::Batch, id).await?;
     if cancels {
         let open = open(jobs, id).await.map_err(refused)?;
         cancel_all(jobs, &open).await.map_err(refused)?;

@@ -4,8 +4,7 @@ use lineside_brokers::BrokerStatus;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Jobs;
-use crate::request_context::RequestContext;
+use super::{JobService, Jobs};
 
 /// A watched folder or broker that requests come from.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -32,15 +31,15 @@ pub(crate) struct BrokerRow {
 }
 
 /// Those of this gateway. Whoever does not look after the cluster is told of none: errors name hosts.
-pub(super) fn of_here(ctx: &RequestContext<'_, '_>, jobs: &Jobs) -> Vec<BrokerRow> {
-    let brokers = if ctx.caller.is_operator() { jobs.brokers() } else { Vec::new() };
+pub(super) fn of_here(service: &JobService, jobs: &Jobs) -> Vec<BrokerRow> {
+    let brokers = if service.caller.is_operator() { jobs.brokers() } else { Vec::new() };
     if brokers.is_empty() {
         return Vec::new();
     }
-    let members = ctx.cluster().members().members;
+    let members = service.cluster().members().members;
     let own = members.into_iter().find(|row| row.node == jobs.member);
     let gateway = own.map(|row| row.name).unwrap_or_default();
-    let models = ctx.cluster().models();
+    let models = service.cluster().models();
     let row = |mut broker: BrokerStatus| {
         let is_known = models.iter().any(|model| model.name.as_str() == broker.model);
         let unknown = || format!("no node has the model {}: what comes for it waits", broker.model);

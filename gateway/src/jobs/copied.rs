@@ -2,22 +2,24 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use lineside_jobs::{EngineSecret, EngineStatus, Job, JobId, Keeper, Position, Replica, ReplicaState};
+use lineside_jobs::{
+    Elsewhere::{At, Copied, Here},
+    EngineSecret, EngineStatus, Job, JobId, Keeper, Position, Replica, ReplicaState,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Jobs,
+    JobService, Jobs,
     document::revision,
-    endpoints::{self, Action, gone, parameter},
-    now,
-    options::WAIT_MAX,
-    remote,
+    now, remote,
+    request::JobRequest,
+    service::{self, gone},
     submit::refused,
 };
-use crate::{answer::Answer, errors::Refusal, request_context::RequestContext};
+use crate::{answer::Answer, errors::Refusal};
 
 /// How often it is looked whether a job has changed that nobody here runs.
 const LOOK: Duration = Duration::from_secs(1);
@@ -25,54 +27,42 @@ const LOOK: Duration = Duration::from_secs(1);
 /// Answers for a job whose member does not: whoever has taken it over, or what the servers know of it. `off` is the answer
 /// where nobody knows more.
 pub(super) async fn answer(
-    ctx: &RequestContext<'_, '_>,
-    jobs: Option<&Jobs>,
-    action: Action,
+    service: &JobService,
+    request: &JobRequest,
     id: JobId,
     off: Refusal,
 ) -> Result<Answer, Refusal> {
-    use lineside_jobs::Elsewhere::{At, Copied, Here};
-    let keeper = jobs.and_then(|jobs| Some((jobs, jobs.keeper.get()?)));
-    let is_of_job = matches!(action, Action::Get | Action::Output | Action::Cancel | Action::Retry);
-    let Some((jobs, keeper)) = keeper.filter(|_| is_of_job) else { return Err(off) };
-    let until = Instant::now() + waits(ctx);
+    use JobRequest::{Cancel, Get, Output, Retry};
+    let is_of_job = matches!(request, Get(..) | Output(_) | Cancel(_) | Retry(_));
+    let keeper = service.jobs.as_ref().and_then(|jobs| jobs.keeper.get());
+    let Some(keeper) = keeper.filter(|_| is_of_job) else { return Err(off) };
+    let begun = Instant::now();
     loop {
         let (job, answer) = match keeper.elsewhere(id).await {
-            Ok(Some(Here(id))) => {
-                let job = endpoints::find(ctx, jobs, id).await?;
-                return endpoints::one(ctx, jobs, action, job).await;
-            }
-            Ok(Some(At(member))) => return remote::pass_on(ctx, member).await,
+            Ok(Some(Here(id))) => return service.call_local(request, id).await,
+            Ok(Some(At(member))) => return remote::pass_on(service, member, request).await,
             Ok(Some(Copied(job, answer))) => (job, answer),
             Ok(None) | Err(_) => return Err(off),
         };
         let has_expired = job.expires_at.is_some_and(|at| at <= now());
-        if has_expired || !ctx.caller.sees(job.owner) {
+        if has_expired || !service.caller.sees(job.owner) {
             return Err(gone());
         }
-        match action {
-            Action::Output => return endpoints::output(ctx, &job, answer),
-            Action::Cancel if !job.status.is_final() => cancel(keeper, &job).await?,
+        match request {
+            Output(_) => return service::output(service, &job, answer),
+            Cancel(_) if !job.status.is_final() => cancel(keeper, &job).await?,
             // Its member has all that it takes to run it again.
-            Action::Retry => return Err(off),
-            _ if Instant::now() < until && seen(ctx) == Some(&*revision(&job)) => sleep(LOOK).await,
-            _ => return endpoints::document(ctx, &job, answer.as_ref()),
+            Retry(_) => return Err(off),
+            Get(_, Some(watch)) if begun.elapsed() < watch.timeout && watch.revision == revision(&job) => {
+                sleep(LOOK).await;
+            }
+            _ => return service::document(service, &job, answer.as_ref()),
         }
     }
 }
 
 async fn cancel(keeper: &Keeper, job: &Job) -> Result<(), Refusal> {
     keeper.cancel(job).await.map_err(refused)
-}
-
-/// The state that the caller has seen, where it waits for another one.
-fn seen<'a>(ctx: &'a RequestContext<'_, '_>) -> Option<&'a str> {
-    parameter(ctx.head.uri.query().unwrap_or_default(), "after")
-}
-
-fn waits(ctx: &RequestContext<'_, '_>) -> Duration {
-    let wait = parameter(ctx.head.uri.query().unwrap_or_default(), "wait_ms");
-    wait.and_then(|ms| ms.parse().ok()).map_or(Duration::ZERO, Duration::from_millis).min(WAIT_MAX)
 }
 
 /// Makes one of the rows that two members have of one job: the one that took it, and the one that has taken it over.
@@ -138,10 +128,10 @@ impl From<Replica> for ReplicaRow {
 }
 
 /// How this gateway finds them. Whoever does not look after the cluster is told nothing: errors name hosts.
-pub(super) fn of_here(ctx: &RequestContext<'_, '_>, jobs: &Jobs) -> Option<EngineRow> {
-    let status = jobs.engine().filter(|_| ctx.caller.is_operator())?;
+pub(super) fn of_here(service: &JobService, jobs: &Jobs) -> Option<EngineRow> {
+    let status = jobs.engine().filter(|_| service.caller.is_operator())?;
     let EngineStatus { servers, is_managed, copies, is_up, replicas, problem } = status;
-    let members = ctx.cluster().members().members;
+    let members = service.cluster().members().members;
     let own = members.into_iter().find(|row| row.node == jobs.member);
     let gateway = own.map(|row| row.name).unwrap_or_default();
     let replicas = replicas.into_iter().map(ReplicaRow::from).collect();

@@ -1,17 +1,21 @@
 //! The changes of a job, as server-sent events. Each has the whole document, so that one that was missed does no harm.
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream;
-use http::{HeaderMap, HeaderName, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderName, StatusCode};
+use lineside_jobs::JobId;
 use serde::Deserialize;
 
-use super::{Acting, replay};
-use crate::{answer::Answer, errors::Refusal, gateway::Gateway, request_context::RequestContext};
+use super::{
+    JobService,
+    request::{JobRequest, Watch},
+};
+use crate::{answer::Answer, errors::Refusal};
 
 /// After so long without a change a comment comes, which keeps proxies from closing the connection.
-const COMMENT_EVERY_MS: u64 = 15_000;
+const COMMENT_EVERY: Duration = Duration::from_secs(15);
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
@@ -24,9 +28,8 @@ struct Head {
 
 /// Where a client of events is.
 struct Follower {
-    gateway: Arc<Gateway>,
-    acting: Acting,
-    path: String,
+    service: JobService,
+    id: JobId,
     /// Of the last document that it has.
     revision: String,
     is_over: bool,
@@ -38,20 +41,12 @@ pub(super) fn last_seen(headers: &HeaderMap) -> &str {
 }
 
 /// `GET /v1/predictions/{id}/events`.
-pub(super) async fn answer(ctx: &RequestContext<'_, '_>) -> Result<Answer, Refusal> {
-    let path = ctx.head.uri.path().trim_end_matches('/').trim_end_matches("/events");
-    let last = last_seen(&ctx.head.headers);
+pub(super) async fn answer(service: JobService, id: JobId, last: &str) -> Result<Answer, Refusal> {
     let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'.';
     if !last.bytes().all(is_word) {
         return Err(Refusal::bad_request("Last-Event-ID is not that of an event of this job"));
     }
-    let follower = Follower {
-        gateway: Arc::clone(ctx.gateway),
-        acting: Acting::for_caller(&ctx.caller),
-        path: path.to_owned(),
-        revision: last.to_owned(),
-        is_over: false,
-    };
+    let follower = Follower { service, id, revision: last.to_owned(), is_over: false };
     if !last.is_empty() && follower.has_seen_the_end().await {
         // Browsers connect again after the end, and would have the last event for ever: this status ends that.
         return Ok(Answer::text(StatusCode::NO_CONTENT, "text/event-stream", Bytes::new()));
@@ -63,23 +58,23 @@ pub(super) async fn answer(ctx: &RequestContext<'_, '_>) -> Result<Answer, Refus
 }
 
 /// A document on one line, and what it says of its job; nothing, where it is none.
-fn read(answered: &Response<Bytes>) -> (String, Option<Head>) {
+fn read(answered: &lineside_jobs::Answer) -> (String, Option<Head>) {
     // Nothing in a document needs the ends of its lines.
-    let text = String::from_utf8_lossy(answered.body()).replace(['\r', '\n'], " ");
-    let head = serde_json::from_str::<Head>(&text).ok().filter(|_| answered.status() == StatusCode::OK);
+    let text = String::from_utf8_lossy(&answered.body).replace(['\r', '\n'], " ");
+    let head = serde_json::from_str::<Head>(&text).ok().filter(|_| answered.status == StatusCode::OK);
     (text, head)
 }
 
 impl Follower {
     /// The document, as soon as it is not the last one that the client has, and after this time in any case.
-    async fn ask(&self, wait_ms: u64) -> Option<Response<Bytes>> {
-        let target = format!("{}?after={}&wait_ms={wait_ms}", self.path, self.revision);
-        let request = Request::builder().uri(target).body(Bytes::new()).ok()?;
-        replay::send(&self.gateway, &self.acting, request).await.ok()
+    async fn ask(&self, timeout: Duration) -> lineside_jobs::Answer {
+        self.service
+            .fetch(JobRequest::Get(self.id, Some(Watch { revision: self.revision.clone(), timeout })))
+            .await
     }
 
     async fn has_seen_the_end(&self) -> bool {
-        let head = self.ask(0).await.and_then(|answered| read(&answered).1);
+        let head = read(&self.ask(Duration::ZERO).await).1;
         head.is_some_and(|head| head.completed_at.is_some() && head.revision == self.revision)
     }
 
@@ -89,9 +84,9 @@ impl Follower {
             return None;
         }
         let answered = tokio::select! {
-            answered = self.ask(COMMENT_EVERY_MS) => answered?,
+            answered = self.ask(COMMENT_EVERY) => answered,
             // The client comes again, to another gateway, and says what it has seen last.
-            () = self.gateway.leaving.cancelled() => return None,
+            () = self.service.gateway.leaving.cancelled() => return None,
         };
         let (text, head) = read(&answered);
         let Some(Head { revision, completed_at }) = head else {

@@ -11,8 +11,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, future::BoxFuture, stream, stream::FuturesUnordered};
-use http::{Method, Request, StatusCode};
+use futures_util::{
+    StreamExt as _,
+    future::BoxFuture,
+    stream::{self, FuturesUnordered},
+};
+use http::StatusCode;
 use lineside_jobs::{Job, Owner, changes_since};
 use lineside_wire::{Fault, FaultCode, NodeId};
 use serde::{Deserialize, Serialize};
@@ -22,16 +26,8 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-use super::{
-    Acting, Jobs, document::Prediction, endpoints::parameter, events, now, remote, replay, submit::refused,
-};
-use crate::{
-    answer::Answer,
-    auth::{Caller, Who},
-    errors::Refusal,
-    gateway::Gateway,
-    request_context::RequestContext,
-};
+use super::{JobService, document::Prediction, now, remote, request::JobRequest, submit::refused};
+use crate::{answer::Answer, auth::Who, errors::Refusal};
 
 /// How long a gateway holds its answer while nothing changes.
 const HELD: Duration = Duration::from_secs(15);
@@ -60,11 +56,9 @@ struct Change {
 }
 
 /// Answers for the jobs that are kept here: what has changed behind `after`, once there is something.
-pub(super) async fn of_here(ctx: &RequestContext<'_, '_>, jobs: &Jobs) -> Result<Answer, Refusal> {
-    let owner = (!ctx.caller.is_operator()).then(|| ctx.caller.owner());
+pub(super) async fn of_here(service: &JobService, mut seen: Option<u64>) -> Result<Answer, Refusal> {
+    let (jobs, owner) = (service.local()?, service.visible_owner());
     let until = Instant::now() + HELD;
-    let mut seen =
-        parameter(ctx.head.uri.query().unwrap_or_default(), "after").and_then(|at| at.parse().ok());
     // Heard before it is looked, so that nothing comes between the two.
     let mut heard = jobs.store.changes();
     loop {
@@ -102,8 +96,7 @@ pub(crate) struct News {
 
 /// Where somebody is in the changes of its jobs.
 pub(crate) struct Feed {
-    gateway: Arc<Gateway>,
-    caller: Caller,
+    service: JobService,
     /// Where gateways begin that come later: they are heard from their first change on.
     began: Option<u64>,
     /// How far each gateway was heard.
@@ -119,7 +112,7 @@ impl Feed {
     ///
     /// # Errors
     /// The text is no cursor.
-    pub(crate) fn new(gateway: &Arc<Gateway>, caller: &Caller, cursor: &str) -> Result<Self, Fault> {
+    pub(crate) fn new(service: JobService, cursor: &str) -> Result<Self, Fault> {
         let place = |place: &str| {
             let (member, number) = place.split_once('.')?;
             Some((member.parse::<NodeId>().ok()?, number.parse::<u64>().ok()?))
@@ -128,8 +121,7 @@ impl Feed {
             cursor.split('~').filter(|place| !place.is_empty()).take(PLACES_MAX).map(place).collect();
         let text = "the cursor is none: take it from the last event, or leave it out";
         Ok(Self {
-            gateway: Arc::clone(gateway),
-            caller: caller.clone(),
+            service,
             began: None,
             places: places.ok_or_else(|| Fault::new(FaultCode::InvalidParams, text))?,
             asked: BTreeSet::new(),
@@ -168,26 +160,18 @@ impl Feed {
 
     /// Asks every gateway that is not asked already, also those that came since.
     fn ask(&mut self) {
-        let own = self.gateway.shared.jobs().map(|jobs| jobs.member);
-        let members = self.gateway.cluster.members().members.into_iter();
+        let own = self.service.own();
+        let members = self.service.gateway.cluster.members().members.into_iter();
         let others = members.filter(|row| row.member.as_ref().is_some_and(|member| member.gateway));
         let all: BTreeSet<_> = others.map(|row| row.node).chain(own).collect();
         for member in all {
             if !self.asked.insert(member) {
                 continue;
             }
-            let after = self.places.get(&member).copied().or(self.began);
-            let after = after.map(|place| format!("?after={place}")).unwrap_or_default();
-            let target = format!("/v1/predictions/events{after}");
-            let gateway = Arc::clone(&self.gateway);
-            let caller = self.caller.clone();
-            let is_own = Some(member) == own;
+            let request = JobRequest::Changes(self.places.get(&member).copied().or(self.began));
+            let service = self.service.clone();
             self.answers.push(Box::pin(async move {
-                let answered = if is_own {
-                    ask_here(&gateway, &caller, target).await
-                } else {
-                    ask_there(&gateway, &caller, member, &target).await
-                };
+                let answered = ask_member(&service, member, request).await;
                 let changes = answered.and_then(|body| serde_json::from_slice(&body).ok());
                 if changes.is_none() {
                     sleep(AGAIN).await;
@@ -209,32 +193,34 @@ impl Feed {
 
     /// Whether its owner may still see its jobs: its key may have been revoked.
     fn is_allowed(&self) -> bool {
-        match &self.caller.who {
-            Who::Key(key) => self.gateway.shared.key_of(*key.id).is_some(),
+        match &self.service.caller.who {
+            Who::Key(key) => self.service.gateway.shared.key_of(*key.id).is_some(),
             Who::Anonymous | Who::Certificate(_) | Who::Vouched { .. } => true,
         }
     }
 }
 
-async fn ask_here(gateway: &Arc<Gateway>, caller: &Caller, target: String) -> Option<Bytes> {
-    let request = Request::builder().uri(target).body(Bytes::new()).ok()?;
-    let acting = Acting { is_passed_on: true, ..Acting::for_caller(caller) };
-    let answered = replay::send(gateway, &acting, request).await.ok()?;
-    (answered.status() == StatusCode::OK).then(|| answered.into_body())
-}
-
-async fn ask_there(gateway: &Gateway, caller: &Caller, member: NodeId, target: &str) -> Option<Bytes> {
-    let request = remote::request(caller, &Method::GET, target);
-    let (head, body) =
-        gateway.cluster.pass_on(member, request, Instant::now() + HELD + ANSWER_WITHIN).await.ok()?;
-    (head.status == 200).then_some(body)
+async fn ask_member(service: &JobService, member: NodeId, request: JobRequest) -> Option<Bytes> {
+    let (status, body) = if Some(member) == service.own() {
+        let answer = service.fetch(request).await;
+        (answer.status, answer.body)
+    } else {
+        let deadline = Instant::now() + HELD + ANSWER_WITHIN;
+        let (head, body) = service
+            .cluster()
+            .pass_on(member, remote::forwarded(&service.caller, &request), deadline)
+            .await
+            .ok()?;
+        (head.status, body)
+    };
+    (status == StatusCode::OK).then_some(body)
 }
 
 /// `GET /v1/predictions/events`.
-pub(super) fn answer(ctx: &RequestContext<'_, '_>) -> Result<Answer, Refusal> {
-    let feed = Feed::new(ctx.gateway, &ctx.caller, events::last_seen(&ctx.head.headers))?;
+pub(super) fn answer(service: JobService, cursor: &str) -> Result<Answer, Refusal> {
+    let feed = Feed::new(service, cursor)?;
     Ok(Answer::events(stream::unfold(feed, |mut feed| async move {
-        let gateway = Arc::clone(&feed.gateway);
+        let gateway = Arc::clone(&feed.service.gateway);
         let news = tokio::select! {
             news = feed.next() => news,
             // The client comes again, to another gateway, and says what it has seen last.

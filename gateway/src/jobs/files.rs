@@ -4,7 +4,7 @@ use std::{borrow::Cow, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use http::{Request, Response, StatusCode, header};
+use http::{StatusCode, header};
 use lineside_jobs::{Document, JobId, Kind, NewDocument, Page, Position, UnixMs};
 use lineside_wire::FaultCode;
 use serde::{Deserialize, Serialize};
@@ -14,19 +14,15 @@ use serde_json::{
 };
 
 use super::{
-    Acting, Jobs,
+    JobService, Jobs,
     answers::{self, Which},
-    batches,
-    endpoints::{self, gone, parameter},
-    now,
+    batches, now,
     remote::{self, Lists},
-    replay,
+    request::{FileId, JobRequest},
+    service::gone,
     submit::refused,
 };
 use crate::{answer::Answer, errors::Refusal, predict::form, request_context::RequestContext, rfc3339};
-
-/// Longest list of files or batches, and the usual one.
-const LISTED_MAX: u32 = 1000;
 
 /// When a file is asked for again that cannot be read now.
 const FILE_RETRY: Duration = Duration::from_secs(5);
@@ -74,7 +70,7 @@ fn file(document: &Document) -> Value {
 }
 
 /// `POST /v1/files`.
-pub(super) async fn create(ctx: &mut RequestContext<'_, '_>, jobs: &Jobs) -> Result<Answer, Refusal> {
+pub(super) async fn create(ctx: &mut RequestContext<'_>, jobs: &Jobs) -> Result<Answer, Refusal> {
     let media = ctx.head.headers.get(header::CONTENT_TYPE).and_then(|media| media.to_str().ok());
     let broken = |error: form::BrokenForm| {
         Refusal::bad_request(format!("the body is no form (multipart/form-data) with a file: {error}"))
@@ -105,24 +101,19 @@ pub(super) async fn create(ctx: &mut RequestContext<'_, '_>, jobs: &Jobs) -> Res
 }
 
 /// A file or batch, if the caller may see it.
-pub(super) async fn found(
-    ctx: &RequestContext<'_, '_>,
-    jobs: &Jobs,
-    kind: Kind,
-    id: JobId,
-) -> Result<Document, Refusal> {
-    let document = jobs.store.document(id).await.map_err(refused)?;
-    let is_theirs = |document: &Document| document.kind == kind && ctx.caller.sees(document.owner);
+pub(super) async fn found(service: &JobService, kind: Kind, id: JobId) -> Result<Document, Refusal> {
+    let document = service.local()?.store.document(id).await.map_err(refused)?;
+    let is_theirs = |document: &Document| document.kind == kind && service.caller.sees(document.owner);
     document.filter(is_theirs).ok_or_else(gone)
 }
 
 /// `GET /v1/files/{id}`.
-pub(super) async fn get(ctx: &RequestContext<'_, '_>, jobs: &Jobs, id: JobId) -> Result<Answer, Refusal> {
-    let Some(which) = Which::of_file(ctx.head.uri.path()) else {
-        let document = found(ctx, jobs, Kind::File, id).await?;
+pub(super) async fn get(service: &JobService, FileId { id, of_batch }: FileId) -> Result<Answer, Refusal> {
+    let Some(which) = of_batch else {
+        let document = found(service, Kind::File, id).await?;
         return Ok(Answer::json(StatusCode::OK, &file(&document)));
     };
-    let batch = found(ctx, jobs, Kind::Batch, id).await?;
+    let batch = found(service, Kind::Batch, id).await?;
     let shown = json!({
         "id": which.file(id), "object": "file", "bytes": 0, "created_at": seconds(batch.created_at),
         "expires_at": null, "filename": "batch.jsonl", "status": "processed", "purpose": "batch_output",
@@ -131,20 +122,17 @@ pub(super) async fn get(ctx: &RequestContext<'_, '_>, jobs: &Jobs, id: JobId) ->
 }
 
 /// The content of a file that the caller has handed in, whichever gateway keeps it. `field` is where the id came from.
-pub(super) async fn read(ctx: &RequestContext<'_, '_>, field: &str, id: &str) -> Result<Bytes, Refusal> {
+pub(super) async fn read(service: &JobService, field: &str, id: &str) -> Result<Bytes, Refusal> {
     let wrong = |_| Refusal::bad_request(format!("{field} is not the id of a file"));
     let id: JobId = plain(id).parse().map_err(wrong)?;
-    let path = format!("/v1/files/{FILE}{id}/content");
-    let request = Request::builder().uri(path).body(Bytes::new()).expect("an id is a path");
-    let answered = replay::send(ctx.gateway, &Acting::for_caller(&ctx.caller), request).await;
-    let status = answered.as_ref().map_or(StatusCode::BAD_GATEWAY, Response::status);
-    match answered {
-        Ok(answer) if status == StatusCode::OK => Ok(answer.into_body()),
-        Ok(_) if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
+    let answer = service.fetch(JobRequest::FileContent(FileId::uploaded(id), None)).await;
+    match StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY) {
+        StatusCode::OK => Ok(answer.body),
+        status if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
             Err(Refusal::bad_request(format!("there is no file with this {field}, or its time is over")))
         }
         // Its gateway is off, or has no room for it.
-        Ok(_) | Err(_) => {
+        _ => {
             let text = format!("the file with this {field} cannot be read now: ask again in a moment");
             let name = FaultCode::Busy.name();
             Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, name, text).retry_in(FILE_RETRY))
@@ -153,25 +141,31 @@ pub(super) async fn read(ctx: &RequestContext<'_, '_>, field: &str, id: &str) ->
 }
 
 /// `GET /v1/files/{id}/content`.
-pub(super) async fn content(ctx: &RequestContext<'_, '_>, jobs: &Jobs, id: JobId) -> Result<Answer, Refusal> {
-    if let Some(which) = Which::of_file(ctx.head.uri.path()) {
-        let batch = found(ctx, jobs, Kind::Batch, id).await?;
-        return answers::piece(ctx, jobs, batch.id, which).await;
+pub(super) async fn content(
+    service: &JobService,
+    FileId { id, of_batch }: FileId,
+    cursor: Option<Position>,
+) -> Result<Answer, Refusal> {
+    let jobs = service.local()?;
+    if let Some(which) = of_batch {
+        let batch = found(service, Kind::Batch, id).await?;
+        return answers::piece(service, jobs, batch.id, which, cursor).await;
     }
-    let document = found(ctx, jobs, Kind::File, id).await?;
-    let room = ctx.shared().bodies.reserve(usize::try_from(document.bytes).unwrap_or(usize::MAX))?;
+    let document = found(service, Kind::File, id).await?;
+    let room = service.shared().bodies.reserve(usize::try_from(document.bytes).unwrap_or(usize::MAX))?;
     let body = jobs.store.document_body(id).await.map_err(refused)?.ok_or_else(gone)?;
     Ok(Answer::text(StatusCode::OK, "application/octet-stream", body).holding(room))
 }
 
 /// `DELETE /v1/files/{id}`.
-pub(super) async fn delete(ctx: &RequestContext<'_, '_>, jobs: &Jobs, id: JobId) -> Result<Answer, Refusal> {
-    if Which::of_file(ctx.head.uri.path()).is_some() {
+pub(super) async fn delete(service: &JobService, FileId { id, of_batch }: FileId) -> Result<Answer, Refusal> {
+    let jobs = service.local()?;
+    if of_batch.is_some() {
         let text =
             "this file is made of the answers of a batch, and is deleted with them (jobs.keep_results)";
         return Err(Refusal::new(StatusCode::CONFLICT, "FILE_OF_BATCH", text));
     }
-    let document = found(ctx, jobs, Kind::File, id).await?;
+    let document = found(service, Kind::File, id).await?;
     jobs.store.remove_document(document.id).await.map_err(refused)?;
     let done = json!({"id": format!("{FILE}{id}"), "object": "file", "deleted": true});
     Ok(Answer::json(StatusCode::OK, &done))
@@ -191,23 +185,20 @@ struct List {
 
 /// `GET /v1/files` and `GET /v1/batches`: those of all gateways that answer.
 pub(super) async fn list(
-    ctx: &RequestContext<'_, '_>,
-    jobs: Option<&Jobs>,
+    service: &JobService,
     kind: Kind,
+    count: u32,
+    after: Option<JobId>,
+    cursor: Option<Position>,
 ) -> Result<Answer, Refusal> {
-    let query = ctx.head.uri.query().unwrap_or_default();
-    let count = parameter(query, "limit").map_or(Some(LISTED_MAX), |limit| limit.parse().ok());
-    let count =
-        count.ok_or_else(|| Refusal::bad_request("limit must be a whole number"))?.clamp(1, LISTED_MAX);
-    let path = ctx.head.uri.path().trim_end_matches('/');
-    let behind = match parameter(query, "after") {
-        Some(id) => position_of(ctx, path, id).await?,
-        None => endpoints::cursor(query)?.unwrap_or(Position::LATEST),
+    let behind = match after {
+        Some(id) => position_of(service, kind, id).await?,
+        None => cursor.unwrap_or(Position::LATEST),
     };
-    let target = format!("{path}?limit={count}&cursor={behind}");
-    let Lists { mut found, missing, .. } = remote::lists(ctx, jobs.map(|jobs| jobs.member), &target).await;
-    if let Some(jobs) = jobs {
-        let owner = (!ctx.caller.is_operator()).then(|| ctx.caller.owner());
+    let request = JobRequest::ListDocuments { kind, count, after: None, cursor: Some(behind) };
+    let Lists { mut found, missing, .. } = remote::lists(service, &request).await;
+    if let Some(jobs) = &service.jobs {
+        let owner = service.visible_owner();
         let page = Page { owner, behind: Some(behind), count, ..Page::default() };
         let own = jobs.store.documents(kind, page).await.map_err(refused)?;
         let shown = own.iter().map(|document| async move {
@@ -230,12 +221,15 @@ pub(super) async fn list(
 }
 
 /// Where a list goes on behind a file or batch, which any gateway may keep.
-async fn position_of(ctx: &RequestContext<'_, '_>, path: &str, id: &str) -> Result<Position, Refusal> {
-    let none = || Refusal::bad_request("after is the id of none of these: begin the list anew");
-    let id: JobId = plain(id).parse().map_err(|_| none())?;
-    let request = Request::builder().uri(format!("{path}/{id}")).body(Bytes::new()).expect("an id is a path");
-    let answered = replay::send(ctx.gateway, &Acting::for_caller(&ctx.caller), request).await;
-    let shown: Option<Box<RawValue>> =
-        answered.ok().and_then(|shown| serde_json::from_slice(shown.body()).ok());
-    shown.and_then(|shown| remote::position(&shown)).ok_or_else(none)
+async fn position_of(service: &JobService, kind: Kind, id: JobId) -> Result<Position, Refusal> {
+    let request = match kind {
+        Kind::File => JobRequest::GetFile(FileId::uploaded(id)),
+        Kind::Batch => JobRequest::GetBatch(id),
+    };
+    let shown = service.fetch(request).await;
+    serde_json::from_slice(&shown.body).ok().and_then(remote::position).ok_or_else(unknown_after)
+}
+
+pub(super) fn unknown_after() -> Refusal {
+    Refusal::bad_request("after is the id of none of these: begin the list anew")
 }

@@ -1,28 +1,29 @@
 //! Jobs: requests that are taken for later, and everything that can be asked of them.
 //!
 //! ```text
-//! POST … with Prefer: respond-async ─► submit ─► JobStore ─► run ─► replay ─► the gateway's own routes
-//! GET /v1/predictions/ID ─► endpoints ─► the store here, or the member that the id names
+//! POST … with Prefer: respond-async ─► submit ─► JobStore ─► run ─► the router, by a function call
+//! routes, rpc, events ─► JobRequest ─► JobService ─► the store here, or the member that the id names
 //! ```
 //!
 //! A job is a stored request, and its result the stored answer: whatever route runs a model, runs one later, too. Jobs
 //! have a thread and connections of their own, and start while the cluster has nothing better to do.
 
-mod access;
 mod answers;
 mod batches;
 mod brokers;
 mod copied;
 mod document;
-mod endpoints;
 mod events;
 pub(crate) mod feed;
 mod files;
 mod options;
 pub(crate) mod remote;
-pub(crate) mod replay;
+mod request;
+
+mod routes;
 pub(crate) mod rpc;
 pub(crate) mod run;
+mod service;
 mod settings;
 mod submit;
 mod webhook;
@@ -36,6 +37,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use lineside_brokers::{BrokerStatus, Brokers};
+use lineside_http::HttpClient;
 use lineside_jobs::{
     EngineStatus, Job, JobId, JobStore, Keeper, Limits, NatsConfig, Owner, SqliteStore, StoreError, UnixMs,
 };
@@ -51,10 +53,10 @@ use tokio::{
     time::Instant,
 };
 
-pub(crate) use access::Acting;
 pub(crate) use batches::NewBatch;
 pub(crate) use document::Predictions;
-pub(crate) use endpoints::{Action, Secret, answer};
+pub(crate) use routes::{Secret, answer};
+pub(crate) use service::JobService;
 pub use settings::JobsConfig;
 pub(crate) use submit::{Create, later};
 
@@ -74,8 +76,7 @@ pub struct Jobs {
     counted: Mutex<(u64, Receiver<Arc<Job>>)>,
     /// What webhooks are signed with.
     secret: webhook::Secret,
-    /// Whom those with HTTPS trust.
-    tls: webhook::Tls,
+    webhook_client: HttpClient,
     webhook_failures: Mutex<webhook_failures::WebhookFailures>,
     /// Where requests come from beside HTTP.
     brokers: Brokers,
@@ -123,14 +124,14 @@ impl Jobs {
             config: ArcSwap::from_pointee(config),
             storing: Mutex::default(),
             secret,
-            tls: webhook::Tls::default(),
+            webhook_client: HttpClient::default(),
             webhook_failures: Mutex::default(),
             brokers,
         }))
     }
 
     /// Puts those settings in force that can change while jobs run.
-    pub(crate) fn reload(&self, config: JobsConfig) {
+    pub fn reload(&self, config: JobsConfig) {
         if !config.is_copied()
             && self.config.load().is_copied()
             && let Some(keeper) = self.keeper.get()

@@ -4,22 +4,24 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use http::Uri;
 use lineside_jobs::{JobId, Owner, Position, UnixMs};
-use lineside_wire::{Fault, FaultCode, JobsAnswer, JobsRequest, NodeId};
+use lineside_wire::{Fault, JobsAnswer, JobsRequest, NodeId};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::{
-    Acting, brokers::BrokerRow, copied::EngineRow, endpoints, files, options::WAIT_MAX, replay, run,
+    JobService, Jobs, brokers::BrokerRow, copied::EngineRow, files, options::WAIT_MAX, request::JobRequest,
+    service,
 };
 use crate::{
     answer::Answer,
     auth::{Caller, Who},
-    errors::Refusal,
+    errors::{Refusal, invalid},
     gateway::Gateway,
-    request_context::RequestContext,
     rfc3339,
+    route::{Endpoint, Route},
 };
 
 /// How long another member has for an answer, beside the time that it is asked to wait.
@@ -28,28 +30,24 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// How long one has for its part of a list: who does not answer by then is told as missing.
 const LIST_WITHIN: Duration = Duration::from_secs(3);
 
-/// Whether another gateway asks for what is kept here, and for nothing else.
-pub(super) fn is_passed_on(ctx: &RequestContext<'_, '_>) -> bool {
-    ctx.head.extensions.get::<Acting>().is_some_and(|acting| acting.is_passed_on)
-}
-
-pub(super) fn request(caller: &Caller, method: &http::Method, target: &str) -> JobsRequest {
-    JobsRequest {
-        method: method.to_string(),
-        target: target.to_owned(),
-        owner: caller.owner().as_bytes().to_vec(),
-        operator: caller.is_operator(),
-    }
+/// Returns a request as it travels to another gateway.
+pub(super) fn forwarded(caller: &Caller, request: &JobRequest) -> JobsRequest {
+    let (method, target) = request.to_url();
+    let owner = caller.owner().as_bytes().to_vec();
+    JobsRequest { method: method.to_string(), target, owner, operator: caller.is_operator() }
 }
 
 /// Has the member answer that keeps the job.
-pub(super) async fn pass_on(ctx: &RequestContext<'_, '_>, member: NodeId) -> Result<Answer, Refusal> {
+pub(super) async fn pass_on(
+    service: &JobService,
+    member: NodeId,
+    request: &JobRequest,
+) -> Result<Answer, Refusal> {
     let deadline = Instant::now() + WAIT_MAX + ANSWER_WITHIN;
-    let target = ctx.head.uri.path_and_query().map_or("/", |target| target.as_str());
-    let request = request(&ctx.caller, &ctx.head.method, target);
-    let (head, body) = ctx.cluster().pass_on(member, request, deadline).await?;
+    let request = forwarded(&service.caller, request);
+    let (head, body) = service.cluster().pass_on(member, request, deadline).await?;
     let JobsAnswer { status, headers } = head;
-    endpoints::as_it_was(ctx.shared(), lineside_jobs::Answer { status, headers, body })
+    service::as_it_was(service.shared(), lineside_jobs::Answer { status, headers, body })
 }
 
 /// What of a list is looked at to bring it into order.
@@ -74,7 +72,7 @@ pub(super) struct Lists {
 }
 
 /// The lists of the other gateways. Nobody else is asked for a gateway that asks for one itself.
-pub(super) async fn lists(ctx: &RequestContext<'_, '_>, own: Option<NodeId>, target: &str) -> Lists {
+pub(super) async fn lists(service: &JobService, request: &JobRequest) -> Lists {
     #[derive(Deserialize)]
     struct List {
         #[serde(alias = "data")]
@@ -85,18 +83,18 @@ pub(super) async fn lists(ctx: &RequestContext<'_, '_>, own: Option<NodeId>, tar
         engines: Vec<EngineRow>,
     }
     let mut lists = Lists::default();
-    if is_passed_on(ctx) {
+    if service.is_forwarded {
         return lists;
     }
-    let members = ctx.cluster().members().members;
-    let is_other = |node| Some(node) != own;
+    let members = service.cluster().members().members;
+    let is_other = |node| Some(node) != service.own();
     let gateways: Vec<_> = members
         .into_iter()
         .filter(|row| is_other(row.node) && row.member.as_ref().is_some_and(|member| member.gateway))
         .collect();
     let deadline = Instant::now() + LIST_WITHIN;
-    let request = request(&ctx.caller, &http::Method::GET, target);
-    let asked = gateways.iter().map(|row| ctx.cluster().pass_on(row.node, request.clone(), deadline));
+    let request = forwarded(&service.caller, request);
+    let asked = gateways.iter().map(|row| service.cluster().pass_on(row.node, request.clone(), deadline));
     for (row, answer) in gateways.iter().zip(join_all(asked).await) {
         let list = answer.ok().filter(|(head, _)| head.status == 200);
         match list.and_then(|(_, body)| serde_json::from_slice::<List>(&body).ok()) {
@@ -130,16 +128,22 @@ pub(super) fn id(listed: &RawValue) -> Option<Cow<'_, str>> {
 /// The request is none that a gateway sends.
 pub(crate) async fn answer(
     gateway: &Arc<Gateway>,
+    jobs: Option<&Arc<Jobs>>,
     request: JobsRequest,
 ) -> Result<(JobsAnswer, Bytes), Fault> {
-    let invalid = |text: String| Fault::new(FaultCode::InvalidParams, text);
-    let owner = Owner::from_bytes(&request.owner).ok_or_else(|| invalid("owner: it is none".to_owned()))?;
+    let owner = Owner::from_bytes(&request.owner).ok_or_else(|| invalid("owner: it is none"))?;
     let who = Who::Vouched { owner, is_operator: request.operator };
-    let acting = Acting { is_passed_on: true, ..Acting::vouched(who) };
-    let http = http::Request::builder().method(request.method.as_str()).uri(request.target);
-    let http = http.body(Bytes::new()).map_err(|error| invalid(error.to_string()))?;
-    let response = replay::send(gateway, &acting, http).await;
-    let response = response.map_err(|error| Fault::new(FaultCode::Internal, error))?;
-    let lineside_jobs::Answer { status, headers, body } = run::stored(response);
+    let service = JobService { is_forwarded: true, ..JobService::new(gateway, jobs, &Caller::internal(who)) };
+    let unknown = || invalid("target: it is no request that a gateway forwards");
+    let (method, uri) =
+        request.method.parse().ok().zip(request.target.parse::<Uri>().ok()).ok_or_else(unknown)?;
+    let Ok(Endpoint::Jobs(action)) = Route::find(&method, uri.path()).map(|route| route.operation.endpoint)
+    else {
+        return Err(unknown());
+    };
+    let lineside_jobs::Answer { status, headers, body } = match JobRequest::of_url(action, &uri) {
+        Ok(request) => service.fetch(request.ok_or_else(unknown)?).await,
+        Err(refusal) => service::collected(Err(refusal)).await,
+    };
     Ok((JobsAnswer { status, headers }, body))
 }

@@ -1,19 +1,26 @@
-//! `jobs.submit`, `jobs.get` and the others: the same requests as over HTTP, by JSON-RPC on every wire.
+//! The job service as JSON-RPC, on every wire: `jobs.submit`, `jobs.get` and the others.
 
-use std::{fmt::Write as _, sync::Arc};
+use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode, header};
+use http::{StatusCode, header};
 use lineside_wire::{Fault, FaultCode};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Map, Value};
 
-use super::{Acting, replay};
-use crate::{auth::Caller, gateway::Gateway};
+use super::{
+    JobService,
+    options::{JobHeaders, WAIT_MAX},
+    request::{self, JobFilter, JobRequest, Watch},
+    service::collected,
+    submit,
+};
+use crate::errors::{Refusal, invalid};
 
-/// What is asked for.
+/// Longest wait of `jobs.watch` without a `wait_ms`.
+const WATCH_MS: u64 = 30_000;
+
+/// A method about jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Call {
+pub(crate) enum JobMethod {
     Submit,
     Get,
     List,
@@ -22,108 +29,85 @@ pub(crate) enum Call {
     Watch,
 }
 
-/// Longest wait for a change, in milliseconds, where a caller names none.
-const WATCHED_MS: u64 = 30_000;
+/// A decoded call of a [`JobMethod`].
+#[derive(Debug)]
+pub(crate) enum JobCall {
+    Submit { document: Vec<u8>, wait: Duration },
+    Request(JobRequest),
+}
 
-impl Call {
-    /// The request over HTTP that a call stands for.
+impl JobMethod {
+    /// Decodes the params.
     ///
     /// # Errors
-    /// Its params lack what it needs.
-    pub(crate) fn request(self, mut params: Map<String, Value>) -> Result<Request<Bytes>, Fault> {
-        let request = Request::builder();
-        let built = match self {
-            Self::Submit => {
-                let request = request.method(Method::POST).uri("/v1/predictions");
-                let request = match params.remove("wait_s") {
-                    Some(wait) => request.header("prefer", format!("wait={wait}")),
-                    None => request,
-                };
-                let body = serde_json::to_vec(&params).expect("it was JSON");
-                request.header(header::CONTENT_TYPE, "application/json").body(body.into())
-            }
-            Self::List => request.uri(target(String::from("/v1/predictions"), &params)).body(Bytes::new()),
-            Self::Get | Self::Watch => {
-                let path = path(&mut params, "")?;
-                if self == Self::Watch {
-                    // Without it, the first state is given at once.
-                    rename(&mut params, "revision", "after");
-                    params.entry("wait_ms").or_insert(WATCHED_MS.into());
-                }
-                request.uri(target(path, &params)).body(Bytes::new())
-            }
-            Self::Cancel => {
-                request.method(Method::POST).uri(path(&mut params, "/cancel")?).body(Bytes::new())
-            }
-            Self::Retry => request.method(Method::POST).uri(path(&mut params, "/retry")?).body(Bytes::new()),
+    /// One of them is missing or invalid.
+    pub(crate) fn read(self, mut params: Map<String, Value>) -> Result<JobCall, Fault> {
+        if self == Self::Watch {
+            // Without a revision, the present state is returned at once.
+            params.remove("revision").and_then(|revision| params.insert("after".to_owned(), revision));
+            params.entry("wait_ms").or_insert(WATCH_MS.into());
+        }
+        let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let parameters = |name: &str| params.get(name).map(text);
+        let rejected = |refusal: Refusal| invalid(refusal.message());
+        let id = || {
+            let id = params.get("id").and_then(Value::as_str);
+            request::id(id.ok_or_else(|| invalid("params: id is missing: the id of a job"))?)
+                .map_err(rejected)
         };
-        built.map_err(|error| invalid(&error.to_string()))
+        Ok(JobCall::Request(match self {
+            Self::Submit => {
+                let wait =
+                    parameters("wait_s").and_then(|seconds| seconds.parse().ok()).map(Duration::from_secs);
+                let document = serde_json::to_vec(&params).expect("it was JSON");
+                return Ok(JobCall::Submit { document, wait: wait.unwrap_or_default().min(WAIT_MAX) });
+            }
+            Self::List => JobRequest::List(JobFilter::read(&parameters).map_err(rejected)?),
+            Self::Get | Self::Watch => JobRequest::Get(id()?, Watch::read(&parameters)),
+            Self::Cancel => JobRequest::Cancel(id()?),
+            Self::Retry => JobRequest::Retry(id()?),
+        }))
     }
 }
 
-fn invalid(text: &str) -> Fault {
-    Fault::new(FaultCode::InvalidParams, format!("params: {text}"))
-}
-
-fn rename(params: &mut Map<String, Value>, from: &str, to: &str) {
-    if let Some(value) = params.remove(from) {
-        params.insert(to.to_owned(), value);
+impl JobCall {
+    /// Makes the call.
+    ///
+    /// # Errors
+    /// Those that the same request has over HTTP.
+    pub(crate) async fn call(self, service: &JobService) -> Result<Value, Fault> {
+        let response = match self {
+            Self::Submit { document, wait } => {
+                collected(
+                    Box::pin(submit::submit(service, &document, JobHeaders::default(), wait, None)).await,
+                )
+                .await
+            }
+            Self::Request(request) => service.fetch(request).await,
+        };
+        let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        if !status.is_success() {
+            return Err(fault(status, &response));
+        }
+        serde_json::from_slice(&response.body)
+            .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))
     }
-}
-
-/// The path of the job that the params name.
-fn path(params: &mut Map<String, Value>, end: &str) -> Result<String, Fault> {
-    let id = params.remove("id");
-    let id = id.as_ref().and_then(Value::as_str).ok_or_else(|| invalid("id is missing: the id of a job"))?;
-    Ok(format!("/v1/predictions/{}{end}", utf8_percent_encode(id, NON_ALPHANUMERIC)).replace("%2D", "-"))
-}
-
-/// The same with the params as its query.
-fn target(mut path: String, params: &Map<String, Value>) -> String {
-    for (at, (name, value)) in params.iter().enumerate() {
-        let text = value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
-        let text =
-            utf8_percent_encode(&text, NON_ALPHANUMERIC).to_string().replace("%2E", ".").replace("%2D", "-");
-        // Writing to a String cannot fail.
-        let _ = write!(path, "{}{name}={text}", if at == 0 { '?' } else { '&' });
-    }
-    path
-}
-
-/// Makes a call for somebody who was let in.
-///
-/// # Errors
-/// Those that the same request has over HTTP.
-pub(crate) async fn call(
-    gateway: &Arc<Gateway>,
-    caller: &Caller,
-    request: Request<Bytes>,
-) -> Result<Value, Fault> {
-    let answered = replay::send(gateway, &Acting::for_caller(caller), request).await;
-    let response = answered.map_err(|error| Fault::new(FaultCode::Internal, error))?;
-    if !response.status().is_success() {
-        return Err(fault(&response));
-    }
-    serde_json::from_slice(response.body())
-        .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))
 }
 
 /// The fault that an error over HTTP is.
-fn fault(response: &Response<Bytes>) -> Fault {
-    let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+fn fault(status: StatusCode, response: &lineside_jobs::Answer) -> Fault {
+    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let text = |name: &str| body["error"][name].as_str().unwrap_or_default();
     let named = FaultCode::ALL.iter().find(|code| code.name().eq_ignore_ascii_case(text("code")));
-    let code = named.copied().unwrap_or(match response.status() {
+    let code = named.copied().unwrap_or(match status {
         StatusCode::NOT_IMPLEMENTED => FaultCode::MethodNotFound,
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::CONFLICT => FaultCode::Busy,
         status if status.is_client_error() => FaultCode::InvalidParams,
         _ => FaultCode::Internal,
     });
     let fault = Fault::new(code, text("message"));
-    let seconds = response
-        .headers()
-        .get(header::RETRY_AFTER)
-        .and_then(|after| after.to_str().ok()?.parse::<u64>().ok());
+    let retry_after = response.headers.iter().find(|(name, _)| header::RETRY_AFTER == **name);
+    let seconds = retry_after.and_then(|(_, seconds)| seconds.parse::<u64>().ok());
     match seconds {
         Some(seconds) => fault.retry_after_ms(seconds.saturating_mul(1000)),
         None => fault,

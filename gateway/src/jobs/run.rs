@@ -11,12 +11,19 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderName, Response, StatusCode, header};
+use http::{HeaderName, Response, StatusCode, header};
+use http_body_util::BodyExt as _;
+use hyper::body::Body as _;
 use lineside_jobs::{Answer, Job, Outcome, Owner, Request, Runner, Work};
 use tokio::{sync::watch, time::Instant};
 
-use super::{Acting, Jobs, now, replay, webhook};
-use crate::{auth::Who, gateway::Gateway, head};
+use super::{Jobs, now, webhook};
+use crate::{
+    auth::{Caller, Who},
+    body::OutBody,
+    gateway::Gateway,
+    head,
+};
 
 /// How long a job has started before the balancer shows its call for certain.
 const SHOWN_AFTER: Duration = Duration::from_millis(20);
@@ -32,8 +39,18 @@ const OF_THE_MOMENT: [HeaderName; 7] = [
     HeaderName::from_static("ratelimit-policy"),
 ];
 
+/// One attempt at a job: its stored request, on behalf of its owner.
+pub(crate) struct JobRun {
+    pub(crate) caller: Caller,
+    pub(crate) timeout: Duration,
+    pub(crate) request: http::Request<Bytes>,
+}
+
+/// Answers a stored request as its route would. Dropping the future cancels it.
+pub(crate) type Router = Arc<dyn Fn(JobRun) -> BoxFuture<'static, Response<OutBody>> + Send + Sync>;
+
 /// Runs the jobs of this gateway until it leaves.
-pub(crate) async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>) {
+pub(crate) async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) {
     let mut keys = gateway.shared.keys_changed.subscribe();
     // Before that, nobody's key is known to be good.
     let leaves = tokio::select! {
@@ -49,7 +66,8 @@ pub(crate) async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>) {
     {
         tracing::error!(%error, "jobs may run that others have taken over: their store fails");
     }
-    let work = JobRuns { gateway: Arc::clone(&gateway), jobs: Arc::clone(&jobs), running: Arc::default() };
+    let work =
+        JobRuns { gateway: Arc::clone(&gateway), jobs: Arc::clone(&jobs), router, running: Arc::default() };
     let runner = match Runner::new(Arc::clone(&jobs.store), Arc::new(work)) {
         Ok(runner) => runner,
         Err(error) => {
@@ -113,6 +131,7 @@ async fn cancel_revoked(gateway: &Gateway, jobs: &Jobs) {
 struct JobRuns {
     gateway: Arc<Gateway>,
     jobs: Arc<Jobs>,
+    router: Router,
     running: Arc<Running>,
 }
 
@@ -162,6 +181,7 @@ impl Work for JobRuns {
         let run = self.running.begin();
         let gateway = Arc::clone(&self.gateway);
         let jobs = Arc::clone(&self.jobs);
+        let router = Arc::clone(&self.router);
         let owner = job.owner;
         Box::pin(async move {
             let _run = run;
@@ -175,12 +195,15 @@ impl Work for JobRuns {
                 },
                 Owner::Anybody | Owner::Certificate(_) => Who::Vouched { owner, is_operator: false },
             };
-            let acting = Acting { time: Some(jobs.config.load().run_max), ..Acting::vouched(who) };
-            let answered = match http_request(request) {
-                Ok(request) => replay::send(&gateway, &acting, request).await,
-                Err(error) => Err(error),
+            let (caller, timeout) = (Caller::internal(who), jobs.config.load().run_max);
+            let answered = async {
+                stored(router(JobRun { caller, timeout, request: http_request(request)? }).await).await
             };
-            answered.map_or_else(|error| broken(&error), outcome)
+            match answered.await {
+                Ok(answer) => outcome(answer),
+                // Another attempt may be spared it.
+                Err(error) => Outcome::Unlucky { answer: internal_error(&error), retry_after: None },
+            }
         })
     }
 }
@@ -194,18 +217,16 @@ fn http_request(request: Request) -> Result<http::Request<Bytes>, String> {
     builder.body(body).map_err(|error| error.to_string())
 }
 
-/// A defect of the gateway: another try may be spared it.
-fn broken(reason: &str) -> Outcome {
-    let body = serde_json::json!({"error": reason}).to_string().into();
-    Outcome::Unlucky { answer: Answer { status: 500, headers: Vec::new(), body }, retry_after: None }
+/// The response for a bug in the gateway.
+pub(super) fn internal_error(reason: &str) -> Answer {
+    Answer { status: 500, headers: Vec::new(), body: serde_json::json!({"error": reason}).to_string().into() }
 }
 
 /// What an answer means for its job.
-fn outcome(response: Response<Bytes>) -> Outcome {
-    let status = response.status();
-    let retry_after = seconds(response.headers());
-    let answer = stored(response);
-    match status {
+fn outcome(answer: Answer) -> Outcome {
+    let retry_after = answer.headers.iter().find(|(name, _)| header::RETRY_AFTER == **name);
+    let retry_after = retry_after.and_then(|(_, seconds)| seconds.parse().ok()).map(Duration::from_secs);
+    match StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR) {
         status if status.is_success() => Outcome::Answered(answer),
         // By the rule of this gateway nothing has run then.
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => Outcome::Crowded { retry_after },
@@ -216,15 +237,15 @@ fn outcome(response: Response<Bytes>) -> Outcome {
     }
 }
 
-fn seconds(headers: &HeaderMap) -> Option<Duration> {
-    let seconds = headers.get(header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
-    Some(Duration::from_secs(seconds))
-}
-
-/// An answer as it is kept.
-pub(super) fn stored(response: Response<Bytes>) -> Answer {
-    let (head, body) = response.into_parts();
+/// Reads a response to its end, into the form in which it is kept.
+pub(super) async fn stored(response: Response<OutBody>) -> Result<Answer, String> {
+    let (head, mut pieces) = response.into_parts();
+    // Copied, so that each piece gives its share of the memory budget back.
+    let mut body = Vec::with_capacity(usize::try_from(pieces.size_hint().lower()).unwrap_or_default());
+    while let Some(frame) = pieces.frame().await {
+        body.extend_from_slice(&frame.map_err(|error| error.to_string())?.into_data().unwrap_or_default());
+    }
     let kept = head.headers.iter().filter(|(name, _)| !OF_THE_MOMENT.contains(name));
     let headers = kept.filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
-    Answer { status: head.status.as_u16(), headers: headers.collect(), body }
+    Ok(Answer { status: head.status.as_u16(), headers: headers.collect(), body: body.into() })
 }

@@ -27,6 +27,8 @@ pub struct JobsConfig {
     pub webhook_key: Option<PathBuf>,
     /// The file with the authorities that webhooks with HTTPS trust; `None` is that of the system.
     pub webhook_ca: Option<PathBuf>,
+    /// URL of the HTTP proxy for webhooks; `None` connects directly, whatever the environment says.
+    pub webhook_proxy: Option<String>,
     /// Members that run servers which keep copies of jobs, in the order of their numbers. Without any, and without `nats`,
     /// jobs are on this machine's disk alone.
     pub engine: Vec<String>,
@@ -122,6 +124,7 @@ impl Default for JobsConfig {
             webhook_hosts: Vec::new(),
             webhook_key: None,
             webhook_ca: None,
+            webhook_proxy: None,
             engine: Vec::new(),
             engine_secret: None,
             nats: Vec::new(),

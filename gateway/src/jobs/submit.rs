@@ -13,18 +13,19 @@ use serde_json::{Value, value::RawValue};
 use tokio::time::Instant;
 
 use super::{
-    Jobs, Storing,
+    JobService, Jobs, Storing,
     document::{self, Prediction},
-    endpoints, files, now,
+    files, now,
     options::{self, APPLIED, JobHeaders, KEY_BYTES_MAX, Preference},
-    webhook,
+    service, webhook,
 };
 use crate::{
     answer::Answer,
     aside,
     auth::{Caller, Permission},
-    errors::{Refusal, unknown_model},
-    head, oip,
+    errors::{Refusal, invalid, unknown_model},
+    gateway::Gateway,
+    head, models,
     request_context::RequestContext,
     route::{Operation, Route, Target},
     shared::Shared,
@@ -47,9 +48,13 @@ pub(crate) struct Later {
 }
 
 /// Whether a request is to become a job. Where no jobs are taken, it is done at once: it was a preference.
-pub(crate) fn later(ctx: &RequestContext<'_, '_>, operation: &Operation) -> Option<Later> {
+pub(crate) fn later(
+    ctx: &RequestContext<'_>,
+    jobs: Option<&Arc<Jobs>>,
+    operation: &Operation,
+) -> Option<Later> {
     let preference = Preference::of(&ctx.head.headers);
-    let jobs = ctx.shared().jobs().filter(|_| preference.is_async && operation.runs_model())?;
+    let jobs = jobs.filter(|_| preference.is_async && operation.runs_model())?;
     Some(Later { jobs: Arc::clone(jobs), wait: preference.wait.unwrap_or_default() })
 }
 
@@ -57,13 +62,13 @@ impl Later {
     /// Takes the request: `202` once it is on the disk, or its own answer if that is there in time.
     pub(crate) async fn hand_in(
         self,
-        ctx: &mut RequestContext<'_, '_>,
+        ctx: &mut RequestContext<'_>,
         target: Option<&Target<'_>>,
     ) -> Result<Answer, Refusal> {
         let Self { jobs, wait } = self;
         let headers = JobHeaders::of(&ctx.head.headers)?;
         let webhook = webhook(&jobs, headers.webhook, headers.webhook_events.as_deref())?;
-        let _storing = begin(ctx, &jobs, headers.idempotency_key.as_deref())?;
+        let _storing = begin(ctx.caller, &jobs, headers.idempotency_key.as_deref())?;
         let (body, _room) = ctx.body().await?;
         let json_length = head::json_length(&ctx.head.headers, body.len())?;
         let json = body.slice(..json_length.unwrap_or(body.len()));
@@ -72,7 +77,7 @@ impl Later {
             Some(target) => (&*target.model, target.version.as_deref()),
             None => (probe.model()?, None),
         };
-        Scope::of(ctx).model(model, version)?;
+        Scope::of(ctx.gateway, ctx.caller).model(model, version)?;
         let path = ctx.head.uri.path_and_query().map_or("/", |path| path.as_str());
         let request = Request {
             method: ctx.head.method.to_string(),
@@ -96,7 +101,7 @@ impl Later {
         if job.status.is_final()
             && let Some(answer) = jobs.store.answer(job.id).await.map_err(refused)?
         {
-            let mut answer = endpoints::as_it_was(ctx.shared(), answer)?;
+            let mut answer = service::as_it_was(ctx.shared(), answer)?;
             answer.headers.extend([APPLIED, location(&job)]);
             return Ok(answer);
         }
@@ -116,13 +121,9 @@ fn location(job: &Job) -> (http::HeaderName, HeaderValue) {
 }
 
 /// Keeps the name of a request from others until it is stored.
-fn begin<'a>(
-    ctx: &RequestContext<'_, '_>,
-    jobs: &'a Jobs,
-    key: Option<&str>,
-) -> Result<Option<Storing<'a>>, Refusal> {
+fn begin<'a>(caller: &Caller, jobs: &'a Jobs, key: Option<&str>) -> Result<Option<Storing<'a>>, Refusal> {
     let Some(key) = key else { return Ok(None) };
-    jobs.begin(ctx.caller.owner(), key).map(Some).ok_or_else(|| {
+    jobs.begin(caller.owner(), key).map(Some).ok_or_else(|| {
         let text = "a request with this Idempotency-Key is being taken just now: send it again, and you get the same job";
         Refusal::new(StatusCode::CONFLICT, "REQUEST_IN_PROGRESS", text).retry_in(Duration::from_secs(1))
     })
@@ -136,14 +137,14 @@ pub(super) struct Scope {
 }
 
 impl Scope {
-    pub(super) fn of(ctx: &RequestContext<'_, '_>) -> Self {
-        Self { shared: Arc::clone(ctx.shared()), caller: ctx.caller.clone(), models: ctx.cluster().models() }
+    pub(super) fn of(gateway: &Gateway, caller: &Caller) -> Self {
+        Self { shared: Arc::clone(&gateway.shared), caller: caller.clone(), models: gateway.cluster.models() }
     }
 
     /// The model, if the caller may run it. One that does not serve now is waited for.
     fn model(&self, name: &str, version: Option<&str>) -> Result<&ModelInfo, Refusal> {
         self.shared.may(&self.caller, Permission::Infer, Some(name))?;
-        Ok(oip::find(&self.models, name, version).map_err(|_| unknown_model(name, version))?)
+        Ok(models::find(&self.models, name, version).map_err(|_| unknown_model(name, version))?)
     }
 }
 
@@ -386,11 +387,11 @@ fn said_image(input: &RawValue) -> Option<Cow<'_, str>> {
 }
 
 /// The image that a request names as a file: Replicate's client hands in files before.
-async fn uploaded(ctx: &RequestContext<'_, '_>, create: &Create) -> Result<Option<Bytes>, Refusal> {
+async fn uploaded(service: &JobService, create: &Create) -> Result<Option<Bytes>, Refusal> {
     let said = create.input.as_deref().and_then(said_image);
     let id = said.as_deref().and_then(|image| image.strip_prefix("/v1/files/"));
     match id {
-        Some(id) => files::read(ctx, "input.image", id).await.map(Some),
+        Some(id) => files::read(service, "input.image", id).await.map(Some),
         None => Ok(None),
     }
 }
@@ -421,30 +422,43 @@ fn image(
 
 /// `POST /v1/predictions` and `POST /v1/models/{owner}/{model}/predictions`.
 pub(super) async fn create(
-    ctx: &mut RequestContext<'_, '_>,
-    jobs: &Jobs,
+    ctx: &mut RequestContext<'_>,
+    service: &JobService,
     target: Option<&Target<'_>>,
 ) -> Result<Answer, Refusal> {
+    service.local()?;
     let wait = Preference::of(&ctx.head.headers).wait.unwrap_or_default();
     let headers = JobHeaders::of(&ctx.head.headers)?;
     let (body, _room) = ctx.json().await?;
-    let create: Create = serde_json::from_slice(&body)
-        .map_err(|error| text::or_encoding(&body, oip::invalid(format!("the body is no job: {error}"))))?;
+    submit(service, &body, headers, wait, target).await
+}
+
+/// Stores the job that a [`Create`] document describes, and waits up to `wait` for its end.
+pub(super) async fn submit(
+    service: &JobService,
+    json: &[u8],
+    headers: JobHeaders,
+    wait: Duration,
+    target: Option<&Target<'_>>,
+) -> Result<Answer, Refusal> {
+    let (jobs, caller) = (service.local()?, &service.caller);
+    let create: Create = serde_json::from_slice(json)
+        .map_err(|error| text::or_encoding(json, invalid(format!("the body is no job: {error}"))))?;
     let own = create.idempotency_key.clone();
     if own.as_ref().is_some_and(|key| key.is_empty() || KEY_BYTES_MAX < key.len()) {
         let text = format!("idempotency_key must be a text of 1 to {KEY_BYTES_MAX} bytes");
         return Err(Refusal::bad_request(text));
     }
     let key = own.or(headers.idempotency_key);
-    let _storing = begin(ctx, jobs, key.as_deref())?;
-    let uploaded = uploaded(ctx, &create).await?;
-    let _picture = uploaded.as_ref().map(|image| ctx.shared().bodies.reserve(image.len())).transpose()?;
-    let wanted = create.wanted(&Scope::of(ctx), target, uploaded)?;
+    let _storing = begin(caller, jobs, key.as_deref())?;
+    let uploaded = uploaded(service, &create).await?;
+    let _picture = uploaded.as_ref().map(|image| service.shared().bodies.reserve(image.len())).transpose()?;
+    let wanted = create.wanted(&Scope::of(&service.gateway, caller), target, uploaded)?;
     let cancel_after = create.cancel_after.as_deref().map(|time| options::duration("cancel_after", time));
     let scheduled_at = create.scheduled_at.as_deref().map(|at| options::moment("scheduled_at", at));
     let events = create.webhook_events_filter.or(headers.webhook_events);
     let job = NewJob {
-        owner: ctx.caller.owner(),
+        owner: caller.owner(),
         model: wanted.model,
         version: wanted.version,
         request: wanted.request,

@@ -1,33 +1,20 @@
 //! Tells others of jobs, by Standard Webhooks 1.0.0.
 //!
-//! Whoever hands in a job names the address, so only hosts are called that the settings list; the address that a name has
-//! is looked up once, and no redirect is followed.
+//! Whoever hands in a job names the address, so only hosts are called that the settings list, no redirect is
+//! followed, and a proxy is used only where a setting names one.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
-    time::{Duration, SystemTime},
-};
+use std::{collections::BTreeMap, io, path::Path, time::Duration};
 
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use http::{Request, Response, StatusCode, Uri, header};
-use http_body_util::Full;
-use lineside_certs::{outside_client_config, system_roots};
+use http::{Response, StatusCode, header};
+use lineside_http::{ClientOptions, Url};
 use lineside_jobs::{Job, Notice, Owner, Status, StoreError, UnixMs};
-use rustls::ClientConfig;
-use rustls_pki_types::ServerName;
-use tokio::{
-    net::TcpStream,
-    time::{Instant, sleep_until, timeout},
-};
+use tokio::time::{Instant, sleep_until};
 
 use super::{Jobs, document::Prediction, now};
-use crate::{errors::Refusal, http_exchange::exchange, rfc3339, shared::Shared};
+use crate::{errors::Refusal, rfc3339, shared::Shared};
 
 /// How long a receiver has to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
@@ -84,44 +71,34 @@ impl Secret {
     }
 }
 
-/// Where somebody is told.
-struct Receiver {
-    is_https: bool,
-    host: String,
-    port: u16,
-    target: String,
-}
-
-impl Receiver {
-    /// # Errors
-    /// It is no address that can be called, or its host is not listed.
-    fn of(url: &str, hosts: &[String]) -> Result<Self, String> {
-        let uri: Uri = url.parse().map_err(|_| "it is no URL such as http://mes.lan/done".to_owned())?;
-        let is_https = match uri.scheme_str() {
-            Some("http") => false,
-            Some("https") => true,
-            _ => return Err("it must begin with http:// or https://".to_owned()),
-        };
-        let authority = uri.authority().filter(|authority| !authority.as_str().contains('@'));
-        let host = authority.map(|authority| authority.host().to_ascii_lowercase());
-        let host = host.filter(|host| !host.is_empty()).ok_or("it names no host")?;
-        let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
-        let with_port = format!("{host}:{port}");
-        let is_listed =
-            |listed: &String| listed.eq_ignore_ascii_case(&host) || listed.eq_ignore_ascii_case(&with_port);
-        if !hosts.iter().any(is_listed) {
-            return Err(format!(
-                "{with_port} is not among the hosts that may be told of jobs (jobs.webhook_hosts)"
-            ));
-        }
-        let target = uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
-        Ok(Self { is_https, host, port, target })
+/// Parses the URL of a webhook, with the client's own parser: the host that is checked is the one that is called.
+///
+/// # Errors
+/// It is no URL that can be called, or its host is not listed.
+fn allowed_url(url: &str, hosts: &[String]) -> Result<Url, String> {
+    let url = Url::parse(url).map_err(|_| "it is no URL such as http://mes.lan/done")?;
+    if !matches!(url.scheme(), "http" | "https") {
+        return Err("it must begin with http:// or https://".to_owned());
     }
+    if !url.username().is_empty() || url.password().is_some() {
+        return Err("it must not hold a user or a password".to_owned());
+    }
+    let host = url.host_str().ok_or("it names no host")?;
+    let with_port = format!("{host}:{}", url.port_or_known_default().unwrap_or_default());
+    if !hosts
+        .iter()
+        .any(|listed| listed.eq_ignore_ascii_case(host) || listed.eq_ignore_ascii_case(&with_port))
+    {
+        return Err(format!(
+            "{with_port} is not among the hosts that may be told of jobs (jobs.webhook_hosts)"
+        ));
+    }
+    Ok(url)
 }
 
 /// Whether somebody may be told there.
 pub(super) fn check(url: &str, jobs: &Jobs) -> Result<(), Refusal> {
-    let allowed = Receiver::of(url, &jobs.config.load().webhook_hosts);
+    let allowed = allowed_url(url, &jobs.config.load().webhook_hosts);
     allowed.map(drop).map_err(|why| Refusal::bad_request(format!("webhook: {why}")))
 }
 
@@ -213,13 +190,9 @@ async fn one(shared: &Shared, jobs: &Jobs, notice: &Notice) {
         }
         return;
     }
-    let allowed = Receiver::of(url, &jobs.config.load().webhook_hosts);
+    let allowed = allowed_url(url, &jobs.config.load().webhook_hosts);
     let told = match allowed {
-        Ok(receiver) => {
-            let told = timeout(ANSWER_WITHIN, post(shared, jobs, notice, &receiver)).await;
-            let late = || Err(format!("no answer within {ANSWER_WITHIN:?}"));
-            told.unwrap_or_else(|_| late()).unwrap_or_else(|why| Told::No { why, again_in: None })
-        }
+        Ok(to) => post(shared, jobs, notice, to).await.unwrap_or_else(|why| Told::No { why, again_in: None }),
         // The settings have changed since it was handed in, and may change again.
         Err(why) => Told::No { why, again_in: None },
     };
@@ -247,34 +220,24 @@ async fn one(shared: &Shared, jobs: &Jobs, notice: &Notice) {
     }
 }
 
-async fn post(shared: &Shared, jobs: &Jobs, notice: &Notice, to: &Receiver) -> Result<Told, String> {
+async fn post(shared: &Shared, jobs: &Jobs, notice: &Notice, to: Url) -> Result<Told, String> {
     let body = body(jobs, notice).await.map_err(|error| error.to_string())?;
     let _room = shared.bodies.reserve(body.len()).map_err(|fault| fault.message)?;
     let id = message_id(notice);
     let timestamp = now() / 1000;
-    let request = Request::post(to.target.as_str())
-        .header(header::HOST, format!("{}:{}", to.host, to.port))
+    let config = jobs.config.load_full();
+    let options =
+        ClientOptions { ca_file: config.webhook_ca.as_deref(), proxy: config.webhook_proxy.as_deref() };
+    let request = jobs
+        .webhook_client
+        .post(to, options)?
+        .timeout(ANSWER_WITHIN)
         .header(header::CONTENT_TYPE, "application/json")
-        .header(header::USER_AGENT, concat!("lineside/", env!("CARGO_PKG_VERSION")))
         .header("webhook-id", &id)
         .header("webhook-timestamp", timestamp)
         .header("webhook-signature", jobs.secret.sign(notice.job.owner, &id, timestamp, &body))
-        .body(Full::new(Bytes::from(body)))
-        .map_err(|error| error.to_string())?;
-    let host = to.host.trim_matches(['[', ']']);
-    // The first address is the one that is called: a name that changes its mind leads nowhere else.
-    let mut addresses = tokio::net::lookup_host((host, to.port)).await.map_err(|error| error.to_string())?;
-    let address = addresses.next().ok_or("its name has no address")?;
-    let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-    let response = if to.is_https {
-        let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
-        let connector =
-            tokio_rustls::TlsConnector::from(jobs.tls.config(jobs.config.load().webhook_ca.as_deref())?);
-        let stream = connector.connect(name, stream).await.map_err(|error| error.to_string())?;
-        exchange(stream, request).await?
-    } else {
-        exchange(stream, request).await?
-    };
+        .body(body);
+    let response = lineside_http::send(request).await?;
     Ok(judge(&response))
 }
 
@@ -289,8 +252,6 @@ fn message_id(Notice { job, is_end, .. }: &Notice) -> String {
 }
 
 fn judge(response: &Response<()>) -> Told {
-    let seconds =
-        response.headers().get(header::RETRY_AFTER).and_then(|after| after.to_str().ok()?.parse().ok());
     match response.status() {
         status if status.is_success() => Told::Yes,
         StatusCode::GONE => Told::Never,
@@ -300,9 +261,10 @@ fn judge(response: &Response<()>) -> Told {
             );
             Told::No { why, again_in: None }
         }
-        status => {
-            Told::No { why: format!("it answered {status}"), again_in: seconds.map(Duration::from_secs) }
-        }
+        status => Told::No {
+            why: format!("it answered {status}"),
+            again_in: lineside_http::retry_after(response.headers()),
+        },
     }
 }
 
@@ -331,33 +293,6 @@ fn at(job: &Job, is_end: bool) -> UnixMs {
     at.unwrap_or(job.created_at)
 }
 
-/// TLS with the certificates that the system trusts, read anew when their file changes.
-#[derive(Default)]
-pub(super) struct Tls(Mutex<Option<(PathBuf, SystemTime, Arc<ClientConfig>)>>);
-
-impl Tls {
-    /// By the file that the settings name, or else by that of the system.
-    fn config(&self, file: Option<&Path>) -> Result<Arc<ClientConfig>, String> {
-        let changed = |file: &Path| std::fs::metadata(file).and_then(|metadata| metadata.modified());
-        let file = match file {
-            Some(file) => file.to_owned(),
-            None => system_roots().ok_or(
-                "this machine has no list of certificates that it trusts: install ca-certificates, or set jobs.webhook_ca",
-            )?,
-        };
-        let changed = changed(&file).map_err(|error| format!("{}: {error}", file.display()))?;
-        let mut read = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((from, at, config)) = &*read
-            && (from, at) == (&file, &changed)
-        {
-            return Ok(Arc::clone(config));
-        }
-        let config = outside_client_config(&file).map_err(|error| format!("{}: {error}", file.display()))?;
-        *read = Some((file, changed, Arc::clone(&config)));
-        Ok(config)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -365,7 +300,7 @@ mod tests {
     #[test]
     fn only_hosts_that_are_listed_are_called() {
         let hosts = ["mes.lan".to_owned(), "127.0.0.1:81".to_owned(), "[::1]:82".to_owned()];
-        let port = |url: &str| Receiver::of(url, &hosts).ok().map(|receiver| receiver.port);
+        let port = |url: &str| allowed_url(url, &hosts).ok()?.port_or_known_default();
         assert_eq!(port("http://MES.lan/done?x"), Some(80));
         assert_eq!(port("https://mes.lan"), Some(443));
         assert_eq!((port("http://127.0.0.1:81/"), port("http://[::1]:82/")), (Some(81), Some(82)));
@@ -373,6 +308,7 @@ mod tests {
             "http://127.0.0.1/",
             "http://mes.lan.evil.example/",
             "http://mes.lan@evil.example/",
+            "http://evil.example\\@mes.lan/",
             "http://evil.example/mes.lan",
             "ftp://mes.lan/",
             "/done",

@@ -1,12 +1,12 @@
 //! What the server and its models say of themselves.
 
-use lineside_wire::{Fault, FaultCode, ModelInfo, ModelState, ModelVersion, TensorSpec};
+use lineside_wire::{Fault, ModelInfo, ModelState, ModelVersion, TensorSpec};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    errors::{unknown_model, unknown_version},
-    openapi::written,
+    models::{not_ready, takes_requests},
+    schema_refs,
 };
 
 /// The extensions of the protocol that are served, by Triton's names.
@@ -49,9 +49,9 @@ pub(crate) struct ModelMetadata<'a> {
     pub(crate) versions: Vec<ModelVersion>,
     #[schemars(extend("const" = "onnx_onnxv1"))]
     pub(crate) platform: &'static str,
-    #[schemars(with = "Vec<written::TensorSpec>")]
+    #[schemars(with = "Vec<schema_refs::TensorSpec>")]
     pub(crate) inputs: &'a [TensorSpec],
-    #[schemars(with = "Vec<written::TensorSpec>")]
+    #[schemars(with = "Vec<schema_refs::TensorSpec>")]
     pub(crate) outputs: &'a [TensorSpec],
 }
 
@@ -94,43 +94,6 @@ impl<'a> ModelReady<'a> {
             Err(not_ready(model))
         }
     }
-}
-
-/// Whether a request for the model is answered: it serves, or a node loads it for the first that comes. Clients that ask
-/// before they send one would else wait for each other's.
-pub(crate) fn takes_requests(model: &ModelInfo) -> bool {
-    model.state == ModelState::Ready || model.engine.as_ref().is_some_and(|engine| engine.on_demand)
-}
-
-/// The fault of a model that cannot serve now, with the reason.
-pub(crate) fn not_ready(model: &ModelInfo) -> Fault {
-    let reason = model.reason.as_deref().map(|reason| format!(": {reason}")).unwrap_or_default();
-    let text =
-        format!("the model {} version {} is {}{reason}", model.name, model.version, model.state.as_str());
-    Fault::new(FaultCode::ModelUnavailable, text)
-}
-
-/// The version that a client means: the one it names, else the latest that is ready, else the latest.
-///
-/// # Errors
-/// The cluster does not have it.
-pub(crate) fn find<'a>(
-    models: &'a [ModelInfo],
-    name: &str,
-    version: Option<&str>,
-) -> Result<&'a ModelInfo, Fault> {
-    let mut named = models.iter().filter(|model| model.name.as_str() == name);
-    let found = match version {
-        Some(version) => {
-            let version: Option<ModelVersion> = version.parse().ok();
-            named.find(|model| Some(model.version) == version)
-        }
-        None => named.max_by_key(|model| (model.state == ModelState::Ready, model.version)),
-    };
-    found.ok_or_else(|| match version {
-        Some(version) => unknown_version(models, name, version),
-        None => unknown_model(name, None),
-    })
 }
 
 #[cfg(test)]

@@ -17,14 +17,17 @@ mod response;
 pub(crate) use generate::{parse as parse_generate, write as write_generated};
 pub(crate) use input::{Beside, dims_of};
 pub(crate) use json_data::parse as parse_data;
-pub(crate) use metadata::{
-    EXTENSIONS, ModelMetadata, ModelReady, ServerMetadata, find, not_ready, takes_requests,
-};
+pub(crate) use metadata::{EXTENSIONS, ModelMetadata, ModelReady, ServerMetadata};
 pub(crate) use raw::raw_request;
 pub(crate) use request::{Form, InferRequest, Settings, Wants, parse, parse_named};
 pub(crate) use response::{InferResponse, write};
 
-use lineside_wire::{Fault, FaultCode};
+use lineside_wire::Fault;
+
+use crate::errors::{excerpt, invalid};
+
+/// How many times as long as a tensor its JSON is, about.
+pub(crate) const JSON_TIMES: usize = 3;
 
 /// Longest name of a tensor, in bytes. ONNX exporters write paths of modules, which stay well below.
 const NAME_BYTES_MAX: usize = 256;
@@ -37,19 +40,4 @@ pub(crate) fn check_name(name: &str) -> Result<(), Fault> {
         return Err(invalid(text));
     }
     Ok(())
-}
-
-/// What is wrong with a request.
-pub(crate) fn invalid(text: impl Into<String>) -> Fault {
-    Fault::new(FaultCode::InvalidParams, text)
-}
-
-/// The start of a text that a client sent, short enough to repeat in a message.
-pub(crate) fn excerpt(text: &str) -> String {
-    const CHARS_MAX: usize = 80;
-    let mut start: String = text.chars().take(CHARS_MAX).collect();
-    if start.len() < text.len() {
-        start.push('…');
-    }
-    start
 }

@@ -19,6 +19,7 @@ use super::{
 use crate::{
     bounded::{List, Named, Object},
     head::AFFINITY_BYTES_MAX,
+    inference::TensorRequest,
     shared_memory::{Access, Destination, Place},
 };
 
@@ -47,6 +48,14 @@ pub(crate) struct InferRequest {
     pub(crate) session: Option<String>,
     /// Calls with the same key go to one node while that has room.
     pub(crate) affinity: Option<String>,
+}
+
+impl InferRequest {
+    /// Separates what the inference service takes from what shapes the response: the id, and the forms of the outputs.
+    pub(crate) fn into_parts(self) -> (TensorRequest, Option<String>, Wants) {
+        let Self { id, params, payload, wants, timeout, priority, session, affinity, .. } = self;
+        (TensorRequest { params, payload, timeout, priority, session, affinity }, id, wants)
+    }
 }
 
 /// How an output comes back.

@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Serialize, Serializer, ser::Error as _};
 
 use super::{Form, Wants, excerpt};
-use crate::{errors::broken_answer, openapi::written};
+use crate::{errors::broken_answer, schema_refs};
 
 /// A body: JSON, and the binary tensors behind it, in the order of the outputs.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(crate) struct InferResponse<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<&'a str>,
     #[serde(skip_serializing_if = "Parameters::is_empty")]
-    #[schemars(with = "written::Parameters")]
+    #[schemars(with = "schema_refs::Parameters")]
     parameters: &'a Parameters,
     outputs: Vec<Output<'a>>,
 }
@@ -44,9 +44,9 @@ pub(crate) struct InferResponse<'a> {
 struct Output<'a> {
     /// The model's name for it.
     name: &'a str,
-    #[schemars(with = "written::Datatype")]
+    #[schemars(with = "schema_refs::Datatype")]
     datatype: Datatype,
-    #[schemars(with = "written::Shape")]
+    #[schemars(with = "schema_refs::Shape")]
     shape: &'a [u64],
     #[serde(skip_serializing_if = "Option::is_none")]
     parameters: Option<Elsewhere<'a>>,
@@ -54,7 +54,7 @@ struct Output<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     encoding: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "written::Data")]
+    #[schemars(with = "schema_refs::Data")]
     data: Option<Data<'a>>,
 }
 

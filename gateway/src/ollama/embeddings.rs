@@ -10,8 +10,7 @@ use tokio::time::Instant;
 use super::{named, read};
 use crate::{
     answer::Answer,
-    errors::Refusal,
-    oip::invalid,
+    errors::{Refusal, invalid},
     openai::{EmbedOptions, Vectors},
     request_context::RequestContext,
 };
@@ -55,7 +54,7 @@ pub(crate) struct Embedding {
     embedding: Vec<f32>,
 }
 
-pub(super) async fn embed(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(super) async fn embed(ctx: &mut RequestContext<'_>) -> Result<Answer, Refusal> {
     let begun = Instant::now();
     let (body, room) = ctx.json().await?;
     let Request { model, input, dimensions, truncate } = read(&body)?;
@@ -67,7 +66,7 @@ pub(super) async fn embed(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Re
     vectors.answer(&answer)
 }
 
-pub(super) async fn embed_one(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(super) async fn embed_one(ctx: &mut RequestContext<'_>) -> Result<Answer, Refusal> {
     let (body, room) = ctx.json().await?;
     let OneRequest { model, prompt } = read(&body)?;
     if !prompt.get().starts_with('"') {

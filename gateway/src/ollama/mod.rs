@@ -9,45 +9,34 @@ mod written;
 
 use std::borrow::Cow;
 
-use crate::{answer::Answer, auth::Permission, errors::Refusal, request_context::RequestContext};
+use crate::{
+    answer::Answer, auth::Permission, errors::Refusal, request_context::RequestContext, route::OllamaAction,
+};
 
 pub(crate) use embeddings::{Embedding, Embeddings};
 pub(crate) use models::{Models, Show, Version};
 pub(crate) use written::Part;
 
-/// What is asked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
-    Chat,
-    Generate,
-    Embed,
-    /// The same by its first name, for one text.
-    EmbedOne,
-    Tags,
-    /// Models that are loaded.
-    Running,
-    Show,
-    Version,
-}
-
-pub(crate) async fn answer(ctx: &mut RequestContext<'_, '_>, action: Action) -> Result<Answer, Refusal> {
+pub(crate) async fn answer(ctx: &mut RequestContext<'_>, action: OllamaAction) -> Result<Answer, Refusal> {
     // Before the body is looked at, which says for which model.
     let permission = match action {
-        Action::Chat | Action::Generate | Action::Embed | Action::EmbedOne => Some(Permission::Infer),
-        Action::Show => Some(Permission::Models),
-        Action::Tags | Action::Running | Action::Version => None,
+        OllamaAction::Chat | OllamaAction::Generate | OllamaAction::Embed | OllamaAction::EmbedOne => {
+            Some(Permission::Infer)
+        }
+        OllamaAction::Show => Some(Permission::Models),
+        OllamaAction::Tags | OllamaAction::Running | OllamaAction::Version => None,
     };
     if let Some(permission) = permission {
         ctx.may(permission, None)?;
     }
     match action {
-        Action::Chat => texts::chat(ctx).await,
-        Action::Generate => texts::generate(ctx).await,
-        Action::Embed => embeddings::embed(ctx).await,
-        Action::EmbedOne => embeddings::embed_one(ctx).await,
-        Action::Tags | Action::Running => Ok(models::list(ctx)),
-        Action::Show => models::show(ctx).await,
-        Action::Version => Ok(models::version()),
+        OllamaAction::Chat => texts::chat(ctx).await,
+        OllamaAction::Generate => texts::generate(ctx).await,
+        OllamaAction::Embed => embeddings::embed(ctx).await,
+        OllamaAction::EmbedOne => embeddings::embed_one(ctx).await,
+        OllamaAction::Tags | OllamaAction::Running => Ok(models::list(ctx)),
+        OllamaAction::Show => models::show(ctx).await,
+        OllamaAction::Version => Ok(models::version()),
     }
 }
 
@@ -66,7 +55,10 @@ fn named(name: &str) -> (&str, Option<&str>) {
 /// It is none.
 fn read<'a, T: serde::Deserialize<'a>>(body: &'a [u8]) -> Result<T, lineside_wire::Fault> {
     serde_json::from_slice(body).map_err(|error| {
-        crate::text::or_encoding(body, crate::oip::invalid(format!("the body is no such request: {error}")))
+        crate::text::or_encoding(
+            body,
+            crate::errors::invalid(format!("the body is no such request: {error}")),
+        )
     })
 }
 

@@ -9,7 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Text, named, read};
 use crate::{
-    answer::Answer, auth::Permission, errors::Refusal, oip, openai, request_context::RequestContext, rfc3339,
+    answer::Answer,
+    auth::Permission,
+    errors::{Refusal, invalid},
+    models, openai,
+    request_context::RequestContext,
+    rfc3339,
 };
 
 /// The version of Ollama whose interface this is: programs look whether it is new enough for them.
@@ -99,10 +104,10 @@ fn modified_at() -> String {
     rfc3339::text(openai::since() * 1000)
 }
 
-pub(super) fn list(ctx: &RequestContext<'_, '_>) -> Answer {
+pub(super) fn list(ctx: &RequestContext<'_>) -> Answer {
     let models = ctx.cluster().models();
     let seen = models.iter().filter(|model| {
-        oip::takes_requests(model)
+        models::takes_requests(model)
             && !capabilities(model).is_empty()
             && ctx.may(Permission::Models, Some(model.name.as_str())).is_ok()
     });
@@ -123,14 +128,14 @@ pub(super) fn list(ctx: &RequestContext<'_, '_>) -> Answer {
     Answer::json(StatusCode::OK, &Models { models: newest.into_values().map(row).collect() })
 }
 
-pub(super) async fn show(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(super) async fn show(ctx: &mut RequestContext<'_>) -> Result<Answer, Refusal> {
     let (body, _room) = ctx.json().await?;
     let ShowRequest { model, name } = read(&body)?;
-    let called: Cow<'_, str> = model.or(name).ok_or_else(|| oip::invalid("model is missing"))?;
+    let called: Cow<'_, str> = model.or(name).ok_or_else(|| invalid("model is missing"))?;
     let (name, version) = named(&called);
     ctx.may(Permission::Models, Some(name))?;
     let models = ctx.cluster().models();
-    let model = oip::find(&models, name, version)?;
+    let model = models::find(&models, name, version)?;
     let context = model.engine.as_ref().and_then(|engine| engine.text).map(|text| text.context);
     let context = context.map(|tokens| ("onnx.context_length", ModelFact::Number(tokens)));
     let show = Show {

@@ -18,11 +18,9 @@ use super::{
 };
 use crate::{
     answer::Answer,
-    auth::{Cost, Permission},
     bounded::List,
-    errors::Refusal,
-    generation::{self, Prompt, RunningText, Stops, TextOptions, TextRequest},
-    oip::invalid,
+    errors::{Refusal, invalid},
+    inference::{Generation, GenerationOptions, GenerationRequest, Prompt, Stops},
     request_context::RequestContext,
     shared::Shared,
 };
@@ -36,7 +34,8 @@ struct Common<'a> {
     #[serde(borrow)]
     model: Cow<'a, str>,
     stream: Option<bool>,
-    options: Option<Options>,
+    #[serde(default, borrow)]
+    options: Option<&'a RawValue>,
     /// `json`, or a schema.
     #[serde(default, borrow)]
     format: Option<&'a RawValue>,
@@ -44,20 +43,16 @@ struct Common<'a> {
     think: Option<&'a RawValue>,
 }
 
-/// How the text is to be written. What is not named here is about the engine there, and passed over.
+/// The `options` beside those of [`Sampling`](lineside_wire::Sampling). Any others are about Ollama's engine, and ignored.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Options {
     /// Zero and less is "as many as there is room for".
     num_predict: Option<i64>,
-    temperature: Option<f32>,
-    top_k: Option<i64>,
-    top_p: Option<f32>,
-    min_p: Option<f32>,
     repeat_penalty: Option<f32>,
     presence_penalty: Option<f32>,
     frequency_penalty: Option<f32>,
-    seed: Option<i64>,
+
     stop: Option<Stops>,
 }
 
@@ -91,25 +86,21 @@ struct Message {
     images: Option<Vec<IgnoredAny>>,
 }
 
-impl From<Options> for TextOptions {
-    fn from(options: Options) -> Self {
-        Self {
-            max_tokens: options.num_predict.filter(|max| *max > 0),
-            temperature: options.temperature,
-            top_k: options.top_k,
-            top_p: options.top_p,
-            min_p: options.min_p,
-            repetition_penalty: options.repeat_penalty,
-            presence_penalty: options.presence_penalty,
-            frequency_penalty: options.frequency_penalty,
-            seed: options.seed,
-            stop: options.stop,
-            ..Self::default()
-        }
-    }
+fn generation_options(json: Option<&RawValue>) -> Result<GenerationOptions, Fault> {
+    let json = json.map_or("{}", RawValue::get).as_bytes();
+    let Options { num_predict, repeat_penalty, presence_penalty, frequency_penalty, stop } = read(json)?;
+    Ok(GenerationOptions {
+        max_tokens: num_predict.filter(|max| *max > 0),
+        sampling: read(json)?,
+        repeat_penalty,
+        presence_penalty,
+        frequency_penalty,
+        stop,
+        ..GenerationOptions::default()
+    })
 }
 
-pub(super) async fn chat(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(super) async fn chat(ctx: &mut RequestContext<'_>) -> Result<Answer, Refusal> {
     let (body, _room) = ctx.json().await?;
     let ChatRequest { messages, tools } = read(&body)?;
     let messages = messages.filter(|messages| !is_empty(messages));
@@ -124,7 +115,7 @@ pub(super) async fn chat(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Ref
     answer(ctx, read(&body)?, Form::Messages, |_| prompt).await
 }
 
-pub(super) async fn generate(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(super) async fn generate(ctx: &mut RequestContext<'_>) -> Result<Answer, Refusal> {
     let (body, _room) = ctx.json().await?;
     let GenerateRequest { prompt, system, raw, suffix, template, images, context } = read(&body)?;
     let is_set = |text: &Text<'_>| text.as_ref().is_some_and(|text| !text.is_empty());
@@ -157,7 +148,7 @@ pub(super) async fn generate(ctx: &mut RequestContext<'_, '_>) -> Result<Answer,
 
 /// Answers a prompt, which may depend on whether the model answers messages.
 async fn answer<'p>(
-    ctx: &mut RequestContext<'_, '_>,
+    ctx: &mut RequestContext<'_>,
     common: Common<'_>,
     form: Form,
     prompt: impl FnOnce(bool) -> Option<Prompt<'p>>,
@@ -167,35 +158,29 @@ async fn answer<'p>(
         return Err(invalid(format!("{called} does not support thinking: leave out `think`")).into());
     }
     let (name, version) = named(&called);
-    ctx.may(Permission::Infer, Some(name))?;
-    let models = ctx.caller.visible_models(ctx.cluster().models());
-    let found = generation::find(&models, Some(name), version)?;
-    let has_version = version.is_some();
+    let shared = Arc::clone(ctx.shared());
+    let inference = ctx.inference()?;
+    let model = inference.language_model(Some(name), version)?;
     let called = called.clone().into_owned();
-    let Some(prompt) = prompt(found.1.chats) else {
-        let nothing = Part::new(form, &called, ctx.shared().now_ms(), ("", &[]), Some(End::nothing()));
+    let Some(prompt) = prompt(model.capabilities.chats) else {
+        let nothing = Part::new(form, &called, shared.now_ms(), ("", &[]), Some(End::nothing()));
         return Ok(Answer::text(StatusCode::OK, "application/json", nothing.json()));
     };
-    let options = options.unwrap_or_default();
+
     // Templates of models that think know this name.
     let thinks_not = think.filter(|think| think.get() == "false");
-    let options = TextOptions {
+    let options = GenerationOptions {
         response_format: format.map(response_format).transpose()?,
         chat_template_kwargs: thinks_not
             .map(|_| to_raw_value(&json!({"enable_thinking": false})).expect("JSON")),
-        ..options.into()
+        ..generation_options(options)?
     };
-    let request = TextRequest::new(found, has_version, &options, &prompt)?;
-    drop(models);
-    // The limit of the model, which the request's path does not name.
-    ctx.charge(Cost { calls: 0, bytes: 0, model: Some(name) })?;
-    let place = Some(ctx.shared().enter_held(ctx.caller.charged)?);
+    let request = GenerationRequest::new(&model, &options, &prompt)?;
     let begun = Instant::now();
-    let text = ctx.shared().generate(ctx.cluster(), place, request, ctx.timeout, ctx.context()?).await;
-    let text = text.map_err(|(error, fault)| Refusal::from_call(&error, fault))?;
+    let text = inference.generate(request).await?;
     let node = Some(text.node());
     let attempts = Some(text.attempts());
-    let head = Head { form, model: called, shared: Arc::clone(ctx.shared()), begun, first: Instant::now() };
+    let head = Head { form, model: called, shared, begun, first: Instant::now() };
     let answer = if stream == Some(false) {
         let whole = text.whole().await?;
         let end = whole.end.map(|end| head.end(end));
@@ -226,7 +211,7 @@ impl Head {
 }
 
 /// The next line, and what comes behind it.
-async fn next(state: Option<(Head, RunningText)>) -> Option<(Vec<u8>, Option<(Head, RunningText)>)> {
+async fn next(state: Option<(Head, Generation)>) -> Option<(Vec<u8>, Option<(Head, Generation)>)> {
     let (head, mut text) = state?;
     loop {
         match text.next().await {

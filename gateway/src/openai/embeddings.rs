@@ -12,12 +12,10 @@ use serde_json::value::RawValue;
 use super::input;
 use crate::{
     answer::Answer,
-    auth::{Cost, Permission},
     body::Reserved,
-    errors::Refusal,
-    oip::invalid,
+    errors::{Refusal, invalid},
+    inference::{TaskInput, TaskResponse},
     request_context::RequestContext,
-    task::{self, Done, Errand},
     text,
 };
 
@@ -47,7 +45,7 @@ enum Encoding {
 }
 
 /// Answers a request for vectors.
-pub(crate) async fn embeddings(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(crate) async fn embeddings(ctx: &mut RequestContext<'_>) -> Result<Answer, Refusal> {
     let (body, room) = ctx.json().await?;
     let request: Request<'_> = serde_json::from_slice(&body).map_err(|error| {
         text::or_encoding(&body, invalid(format!("the body is no embeddings request: {error}")))
@@ -64,41 +62,32 @@ pub(crate) async fn embeddings(ctx: &mut RequestContext<'_, '_>) -> Result<Answe
 
 /// Vectors of texts, as a node has sent them.
 pub(crate) struct Vectors {
-    done: Done,
+    done: TaskResponse,
     items: u32,
 }
 
 impl Vectors {
     /// Has a node turn texts or tokens, in any of OpenAI's forms, into vectors.
     pub(crate) async fn of(
-        ctx: &mut RequestContext<'_, '_>,
+        ctx: &mut RequestContext<'_>,
         mut room: Reserved,
         (name, version): (&str, Option<&str>),
         input: &RawValue,
         options: EmbedOptions,
     ) -> Result<Self, Refusal> {
         let parameters = options.parameters()?;
-        ctx.may(Permission::Infer, Some(name))?;
-        let models = ctx.cluster().models();
-        let found = task::find(&models, name, version, Task::Embed)?;
-        let model = found.name.clone();
-        let version = version.map(|_| found.version);
-        drop(models);
+        let inference = ctx.inference()?;
+        let model = inference.task_model(name, version, Task::Embed)?;
         room.grow(input.get().len().saturating_mul(input::GROWTH))?;
         let input = input::read(input.get())?;
-        // The first is what the request has paid for.
-        ctx.charge(Cost { calls: input.items - 1, bytes: 0, model: Some(name) })?;
-        let _place = ctx.enter()?;
-        let errand = Errand {
-            model,
-            version,
-            task: Task::Embed,
-            input: input.name,
-            elements: input.items.into(),
+        let items = input.items;
+        let input = TaskInput {
+            name: input.name,
+            elements: items,
             pieces: vec![Bytes::from(input.bytes)],
             parameters,
         };
-        Ok(Self { done: errand.run(ctx, room).await?, items: input.items })
+        Ok(Self { done: inference.run_task(model, input, room).await?, items })
     }
 
     /// The bytes of each, and the tokens of all texts together.

@@ -3,7 +3,7 @@
 use lineside_wire::{Fault, Task, bytes_tensor};
 use serde::de::DeserializeOwned;
 
-use crate::{bounded::List, oip::invalid};
+use crate::{bounded::List, errors::invalid};
 
 /// Most texts of one request, as OpenAI has it.
 pub(crate) const ITEMS_MAX: usize = 2_048;

@@ -17,7 +17,7 @@ use http::StatusCode;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{answer::Answer, auth::Permission, errors::Refusal, oip, request_context::RequestContext};
+use crate::{answer::Answer, auth::Permission, errors::Refusal, models, request_context::RequestContext};
 
 pub(crate) use embeddings::{EmbedOptions, Embeddings, Vectors, embeddings};
 pub(crate) use errors::{Body as ErrorBody, error_body, is_ours};
@@ -61,7 +61,7 @@ pub(crate) fn since() -> u64 {
 }
 
 /// `GET /v1/models`: those that the caller may see, each once.
-pub(crate) fn models(ctx: &RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(crate) fn models(ctx: &RequestContext<'_>) -> Result<Answer, Refusal> {
     let models = ctx.cluster().models();
     let names: BTreeSet<_> = models.iter().map(|model| model.name.as_str()).collect();
     let seen = names.into_iter().filter(|name| ctx.may(Permission::Models, Some(name)).is_ok());
@@ -69,8 +69,8 @@ pub(crate) fn models(ctx: &RequestContext<'_, '_>) -> Result<Answer, Refusal> {
 }
 
 /// `GET /v1/models/{model}`.
-pub(crate) fn model(ctx: &RequestContext<'_, '_>, name: &str) -> Result<Answer, Refusal> {
+pub(crate) fn model(ctx: &RequestContext<'_>, name: &str) -> Result<Answer, Refusal> {
     let models = ctx.cluster().models();
-    let model = oip::find(&models, name, None)?;
+    let model = models::find(&models, name, None)?;
     Ok(Answer::json(StatusCode::OK, &Model::named(model.name.as_str())))
 }

@@ -6,10 +6,9 @@ mod written;
 use std::{borrow::Cow, sync::Arc};
 
 use futures_util::{
-    FutureExt as _, StreamExt as _, future,
-    future::{BoxFuture, try_join_all},
-    stream,
-    stream::SelectAll,
+    FutureExt as _, StreamExt as _,
+    future::{self, BoxFuture, try_join_all},
+    stream::{self, SelectAll},
 };
 use http::StatusCode;
 use lineside_wire::{Fault, GeneratedItem, ModelInfo, ModelName, ModelState, Standing};
@@ -18,11 +17,11 @@ use serde_json::value::RawValue;
 
 use super::errors::error_body;
 use crate::{
+    Cluster,
     answer::{Answer, event},
-    auth::{Cost, Permission},
-    errors::Refusal,
-    generation::{self, Prompt, TextOptions, TextRequest},
-    oip::invalid,
+    auth::Permission,
+    errors::{Refusal, invalid},
+    inference::{GenerationOptions, GenerationRequest, Prompt},
     request_context::RequestContext,
     text,
 };
@@ -34,7 +33,7 @@ pub(crate) use written::{ChatCompletion, Completion};
 /// Most prompts of one request.
 const PROMPTS_MAX: usize = 16;
 
-/// What chat and plain requests have together, beside [`TextOptions`].
+/// What chat and plain requests have together, beside [`GenerationOptions`].
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Common<'a> {
@@ -65,22 +64,22 @@ struct CompletionRequest<'a> {
 }
 
 /// Answers a conversation.
-pub(crate) async fn chat(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(crate) async fn chat(ctx: &mut RequestContext<'_>) -> Result<Answer, Refusal> {
     answer(ctx, Form::Chat).await
 }
 
 /// Goes on with a text.
-pub(crate) async fn complete(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(crate) async fn complete(ctx: &mut RequestContext<'_>) -> Result<Answer, Refusal> {
     answer(ctx, Form::Text).await
 }
 
-async fn answer(ctx: &mut RequestContext<'_, '_>, form: Form) -> Result<Answer, Refusal> {
+async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<Answer, Refusal> {
     let (body, room) = ctx.json().await?;
     let wrong = |error| text::or_encoding(&body, invalid(format!("the body is no such request: {error}")));
     let common: Common<'_> = serde_json::from_slice(&body).map_err(wrong)?;
     let name = common.model.as_deref();
     ctx.may(Permission::Infer, name)?;
-    let mut options: TextOptions = serde_json::from_slice(&body).map_err(wrong)?;
+    let mut options = GenerationOptions::parse(&body).map_err(wrong)?;
     options.logprobs = logprobs(form, &mut options)?;
     let prompts = match form {
         Form::Chat => {
@@ -92,25 +91,20 @@ async fn answer(ctx: &mut RequestContext<'_, '_>, form: Form) -> Result<Answer, 
             prompts(prompt)?
         }
     };
-    let models = ctx.caller.visible_models(ctx.cluster().models());
-    let found = generation::find(&models, name, None)?;
-    let model = found.0.name.clone();
-    // Where the request names no model, its caller may still not use this one.
-    ctx.may(Permission::Infer, Some(model.as_str()))?;
+    let gateway = ctx.gateway;
+    let inference = ctx.inference()?;
+    let model = inference.language_model(name, None)?;
     let answers = options.take_answers()?;
     let mut requests = Vec::new();
     for prompt in &prompts {
-        let request = TextRequest::new(found, false, &options, prompt)?;
+        let request = GenerationRequest::new(&model, &options, prompt)?;
         requests.extend((1..answers).map(|number| request.another(number)));
         requests.insert(requests.len() + 1 - answers as usize, request);
     }
-    let at_once = found.1.rows.max(1) as usize * nodes_of(ctx, &model);
-    let turns = Turns::new(ctx, at_once)?;
-    drop(models);
-    // The first is what the request has paid for.
-    let further = u32::try_from(requests.len()).unwrap_or(u32::MAX) - 1;
-    ctx.charge(Cost { calls: further, bytes: 0, model: Some(model.as_str()) })?;
-    let head = Head::new(form, name.unwrap_or(model.as_str()));
+    let at_once = model.capabilities.rows.max(1) as usize * nodes_of(&*gateway.cluster, &model.name);
+    let count = u32::try_from(requests.len()).unwrap_or(u32::MAX);
+    let turns = Turns::new(inference.generations(&model.name, count)?, at_once);
+    let head = Head::new(form, name.unwrap_or(model.name.as_str()));
     let is_stream = common.stream == Some(true);
     let has_usage = common.stream_options.is_some_and(|options| options.include_usage == Some(true));
     // What is sent to the nodes are copies of their own.
@@ -137,8 +131,8 @@ async fn answer(ctx: &mut RequestContext<'_, '_>, form: Form) -> Result<Answer, 
 }
 
 /// How many nodes can write texts by this model now, and one at least.
-fn nodes_of(ctx: &RequestContext<'_, '_>, model: &ModelName) -> usize {
-    let rows = ctx.cluster().members().members;
+fn nodes_of(cluster: &dyn Cluster, model: &ModelName) -> usize {
+    let rows = cluster.members().members;
     let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
     let members = present.filter_map(|row| row.member.as_ref());
     let members = members.filter(|member| !member.draining && !member.cordoned);
@@ -147,7 +141,7 @@ fn nodes_of(ctx: &RequestContext<'_, '_>, model: &ModelName) -> usize {
 }
 
 /// How many likely tokens are told beside each. `logprobs` is a flag of a chat, and a number of a plain request.
-fn logprobs(form: Form, options: &mut TextOptions) -> Result<Option<u8>, Fault> {
+fn logprobs(form: Form, options: &mut GenerationOptions) -> Result<Option<u8>, Fault> {
     let (wanted, top) = (options.asks_logprobs.take(), options.top_logprobs.take());
     match (form, wanted.as_deref().map(RawValue::get)) {
         (_, None | Some("null" | "false")) => match top {

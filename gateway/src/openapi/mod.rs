@@ -8,7 +8,6 @@ mod page;
 mod schemas;
 #[cfg(test)]
 mod tests;
-pub(crate) mod written;
 
 use std::sync::OnceLock;
 

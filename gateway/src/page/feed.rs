@@ -22,6 +22,7 @@ use super::{
 use crate::{
     auth::{Caller, Permission},
     gateway::Gateway,
+    services::{Services, Shard},
     shared::Shared,
 };
 
@@ -122,30 +123,29 @@ impl Feed {
     fn is_watched(&self) -> bool {
         self.latest.receiver_count() > 0
     }
+}
 
-    /// What this gateway's callers had models do in the last hour.
-    pub(crate) fn own_activity(&self, shared: &Shared) -> ActivityResult {
-        let activity = self.activity.lock().unwrap_or_else(PoisonError::into_inner);
-        let models = activity.show(shared.metrics.totals(), Instant::now());
-        ActivityResult { models, jobs: shared.jobs().map_or(0, |jobs| jobs.changes()) }
-    }
+/// What this gateway's callers had models do in the last hour.
+pub(crate) fn own_activity(services: &Services) -> ActivityResult {
+    let activity = services.feed.activity.lock().unwrap_or_else(PoisonError::into_inner);
+    let models = activity.show(services.shared.metrics.totals(), Instant::now());
+    ActivityResult { models, jobs: services.jobs().map_or(0, |jobs| jobs.changes()) }
+}
 
-    fn all_activity(&self, shared: &Shared) -> ActivityResult {
-        let mut all = self.own_activity(shared);
-        all.add(self.others.lock().unwrap_or_else(PoisonError::into_inner).clone());
-        all.models.sort_by(|a, b| a.name.cmp(&b.name));
-        all
-    }
+fn all_activity(services: &Services) -> ActivityResult {
+    let mut all = own_activity(services);
+    all.add(services.feed.others.lock().unwrap_or_else(PoisonError::into_inner).clone());
+    all.models.sort_by(|a, b| a.name.cmp(&b.name));
+    all
 }
 
 /// Keeps the last hour, and tells the pages that are open. Never ends.
-pub(crate) async fn run(gateway: &Gateway) {
-    tokio::join!(tell(gateway), ask_others(gateway));
+pub(crate) async fn run(shard: &Shard) {
+    tokio::join!(tell(shard), ask_others(shard));
 }
 
-async fn tell(gateway: &Gateway) {
-    let Gateway { cluster, shared, .. } = gateway;
-    let feed = &shared.feed;
+async fn tell(shard: &Shard) {
+    let (Gateway { cluster, shared, .. }, feed) = (&**shard, &shard.services.feed);
     let mut changes = cluster.changes();
     let mut read_at = Instant::now();
     let mut refilled_at = read_at;
@@ -170,7 +170,7 @@ async fn tell(gateway: &Gateway) {
             }
             continue;
         }
-        let snapshot = Snapshot::of(gateway);
+        let snapshot = Snapshot::of(shard);
         let bytes = snapshot.all_members.text.get().len() + snapshot.all_activity.text.get().len();
         feed.latest.send_replace(Some(Arc::new(snapshot)));
         let every = EVERY.max(EVERY * u32::try_from(bytes / BYTES_PER_SECOND).unwrap_or(u32::MAX));
@@ -190,13 +190,13 @@ async fn tell(gateway: &Gateway) {
     }
 }
 
-async fn ask_others(gateway: &Gateway) {
-    let feed = &gateway.shared.feed;
+async fn ask_others(shard: &Shard) {
+    let feed = &shard.services.feed;
     loop {
         if !feed.is_watched() {
             feed.others_wanted.notified().await;
         }
-        let others = gateway.cluster.activity(Instant::now() + OTHERS_WITHIN).await;
+        let others = shard.cluster.activity(Instant::now() + OTHERS_WITHIN).await;
         *feed.others.lock().unwrap_or_else(PoisonError::into_inner) = others;
         sleep(OTHERS_EVERY).await;
     }
@@ -217,9 +217,10 @@ impl Part {
 }
 
 impl Snapshot {
-    fn of(Gateway { cluster, shared, .. }: &Gateway) -> Self {
+    fn of(shard: &Shard) -> Self {
+        let Gateway { cluster, shared, .. } = &**shard;
         let models: Vec<_> = cluster.models().iter().map(short).collect();
-        let activity = shared.feed.all_activity(shared);
+        let activity = all_activity(&shard.services);
         let at = shared.now_ms();
         let list = cluster.members();
         let diagnostics = cluster.diagnostics(list.clone(), at / 1000);
@@ -245,20 +246,24 @@ impl Snapshot {
         let sees = |model: &ModelInfo| allows(Permission::Models, Some(model.name.as_str()));
         let (models, activity) = if !allows(Permission::Models, None) {
             (None, None)
-        } else if self.models.iter().all(sees) {
+        } else if !caller.is_scoped() {
             (self.all_models.unless(&mut told.models), self.all_activity.unless(&mut told.activity))
         } else {
             let models: Vec<_> = self.models.iter().filter(|model| sees(model)).collect();
             let mut activity = self.activity.clone();
-            activity.models.retain(|one| models.iter().any(|model| model.name == one.name));
+            activity.models.retain(|one| caller.sees_model(one.name.as_str()));
             (Part::new(&models).unless(&mut told.models), Part::new(&activity).unless(&mut told.activity))
         };
         let sees_cluster = allows(Permission::Cluster, None);
-        let (members, diagnostics) = if sees_cluster && !scope::is_limited(caller) {
+        let (members, diagnostics) = if sees_cluster && !caller.is_scoped() {
             (self.all_members.unless(&mut told.members), self.all_diagnostics.unless(&mut told.diagnostics))
         } else {
             let sees = |model: &str| allows(Permission::Cluster, Some(model));
-            let list = sees_cluster.then(|| members(scope::members(self.members.clone(), sees)));
+            let list = sees_cluster.then(|| {
+                let mut list = self.members.clone();
+                caller.redact_members(&mut list);
+                members(list)
+            });
             let diagnostics = Part::new(&scope::diagnostics(&self.diagnostics, sees));
             (list.and_then(|list| list.unless(&mut told.members)), diagnostics.unless(&mut told.diagnostics))
         };

@@ -10,7 +10,7 @@
 mod activity;
 pub(crate) mod feed;
 mod files;
-pub(crate) mod recent;
+
 mod scope;
 
 pub(crate) use files::file;

@@ -1,32 +1,9 @@
 //! Removes from the feed what would tell a limited API key the names of other models. Pure.
 
 use lineside_client::ClusterDiagnostic;
-use lineside_wire::MembersResult;
-
-use crate::auth::{Caller, Who};
 
 /// Subject of the diagnostic that stands for the problems that a caller may not see.
 const HIDDEN: &str = "hidden";
-
-/// Returns whether the caller's key is limited to some models.
-pub(super) fn is_limited(caller: &Caller) -> bool {
-    matches!(&caller.who, Who::Key(key) if !key.models.iter().any(|pattern| pattern == "*"))
-}
-
-/// Returns the members with only the models that the caller `sees`.
-pub(super) fn members(mut list: MembersResult, sees: impl Fn(&str) -> bool) -> MembersResult {
-    for member in list.members.iter_mut().filter_map(|row| row.member.as_mut()) {
-        member.models.retain(|model| sees(model.name.as_str()));
-        // Free text can name any model, unless it says which one it concerns.
-        member.problems.clear();
-        member.diagnostics.retain(|one| one.model.as_ref().is_some_and(|model| sees(model.as_str())));
-        if let Some(shared) = &mut member.shared {
-            shared.copies.retain(|copy| sees(copy.name.as_str()));
-            shared.removals.retain(|removal| sees(removal.name.as_str()));
-        }
-    }
-    list
-}
 
 /// Returns the diagnostics of the models that the caller `sees`. One problem without details stands for all others, so
 /// that a degraded cluster never looks healthy.

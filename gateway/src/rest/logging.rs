@@ -144,7 +144,7 @@ fn as_level(directive: &str) -> Option<usize> {
 }
 
 /// Answers with the settings, after it has changed what a POST asks for.
-pub(crate) async fn logging(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(crate) async fn logging(ctx: &mut RequestContext<'_>) -> Result<Answer, Refusal> {
     let log: Option<Arc<dyn LogControl>> = ctx.cluster().log();
     let log = log.ok_or_else(|| {
         let text =

@@ -17,7 +17,8 @@ use crate::{
     answer::Answer,
     auth::Permission,
     errors::Refusal,
-    oip::{self, ModelMetadata, ModelReady, ServerMetadata},
+    models,
+    oip::{ModelMetadata, ModelReady, ServerMetadata},
     request_context::RequestContext,
     route::Target,
 };
@@ -44,7 +45,7 @@ pub(crate) struct Models<'a> {
 }
 
 /// `GET /v2/models`: the names of those that the caller may see, in the form of KServe's own server.
-pub(crate) fn models(ctx: &RequestContext<'_, '_>) -> Answer {
+pub(crate) fn models(ctx: &RequestContext<'_>) -> Answer {
     let models = ctx.cluster().models();
     let names = models.iter().map(|model| model.name.as_str());
     let models = names.filter(|name| ctx.may(Permission::Models, Some(name)).is_ok()).collect();
@@ -52,25 +53,22 @@ pub(crate) fn models(ctx: &RequestContext<'_, '_>) -> Answer {
 }
 
 /// `GET /v2/models/{model}`.
-pub(crate) async fn model(ctx: &RequestContext<'_, '_>, target: &Target<'_>) -> Result<Answer, Refusal> {
+pub(crate) async fn model(ctx: &RequestContext<'_>, target: &Target<'_>) -> Result<Answer, Refusal> {
     let models = ctx.described(target).await;
-    let model = oip::find(&models, &target.model, target.version.as_deref())?;
+    let model = models::find(&models, &target.model, target.version.as_deref())?;
     Ok(Answer::json(StatusCode::OK, &ModelMetadata::of(model, &models)?))
 }
 
 /// `GET /v2/models/{model}/ready`.
-pub(crate) fn model_ready(ctx: &RequestContext<'_, '_>, target: &Target<'_>) -> Result<Answer, Refusal> {
+pub(crate) fn model_ready(ctx: &RequestContext<'_>, target: &Target<'_>) -> Result<Answer, Refusal> {
     let models = ctx.cluster().models();
-    let model = oip::find(&models, &target.model, target.version.as_deref())?;
+    let model = models::find(&models, &target.model, target.version.as_deref())?;
     Ok(Answer::json(StatusCode::OK, &ModelReady::of(model)?))
 }
 
 /// `GET /v2/models/{model}/config`.
-pub(crate) async fn model_config(
-    ctx: &RequestContext<'_, '_>,
-    target: &Target<'_>,
-) -> Result<Answer, Refusal> {
+pub(crate) async fn model_config(ctx: &RequestContext<'_>, target: &Target<'_>) -> Result<Answer, Refusal> {
     let models = ctx.described(target).await;
-    let model = oip::find(&models, &target.model, target.version.as_deref())?;
+    let model = models::find(&models, &target.model, target.version.as_deref())?;
     Ok(Answer::json(StatusCode::OK, &ModelConfig::of(model)))
 }

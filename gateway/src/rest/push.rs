@@ -23,7 +23,7 @@ const BODY_WITHIN: Duration = Duration::from_secs(3600);
 
 /// Brings a model into the cluster, as its next version or as the one that the path names.
 pub(crate) async fn repository_push(
-    ctx: &mut RequestContext<'_, '_>,
+    ctx: &mut RequestContext<'_>,
     target: &Target<'_>,
 ) -> Result<Answer, Refusal> {
     let wrong = |error: String| Refusal::from(Fault::new(FaultCode::InvalidRequest, error));

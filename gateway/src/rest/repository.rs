@@ -14,10 +14,9 @@ use crate::{
     answer::Answer,
     auth::Permission,
     bounded::{Named, Object},
-    errors::{Refusal, unknown_model},
-    oip,
-    openapi::written,
+    errors::{Refusal, excerpt, unknown_model},
     request_context::RequestContext,
+    schema_refs,
     shared::in_time,
     text,
 };
@@ -58,7 +57,7 @@ pub(crate) struct IndexRequest {
 }
 
 /// `POST /v2/repository/index`.
-pub(crate) async fn repository_index(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(crate) async fn repository_index(ctx: &mut RequestContext<'_>) -> Result<Answer, Refusal> {
     let (body, _room) = ctx.json().await?;
     let request: IndexRequest = read(&body)?;
     let models = ctx.cluster().models();
@@ -75,7 +74,7 @@ struct ChangeRequest<'a> {
 
 /// `POST /v2/repository/models/{model}/load`, and the same with `/unload`.
 pub(crate) async fn repository_change(
-    ctx: &mut RequestContext<'_, '_>,
+    ctx: &mut RequestContext<'_>,
     change: Change,
     model: &str,
 ) -> Result<Answer, Refusal> {
@@ -87,7 +86,7 @@ pub(crate) async fn repository_change(
     drop((body, room));
     // What cannot be a name names nothing that exists.
     let name: ModelName = model.parse().map_err(|_| unknown_model(model, None))?;
-    let _place = ctx.enter()?;
+    let _permit = ctx.enter()?;
     let deadline = ctx.shared().change_deadline(ctx.arrived(), ctx.timeout);
     let params = ChangeParams { model: name, version: None, nodes: Vec::new() };
     let result = in_time(deadline, ctx.cluster().change(change, params, deadline)).await?;
@@ -107,7 +106,7 @@ pub(crate) async fn repository_change(
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Change")]
 pub(crate) struct Done<'a> {
-    #[schemars(with = "Vec<written::NodeChange>")]
+    #[schemars(with = "Vec<schema_refs::NodeChange>")]
     nodes: &'a [NodeChange],
 }
 
@@ -175,7 +174,7 @@ fn known(change: Change, name: &str, value: &RawValue) -> Result<(), String> {
         // No model here depends on another one.
         (Change::Unload, "unload_dependents") if matches!(value.get(), "true" | "false") => Ok(()),
         (Change::Unload, "unload_dependents") => Err("unload_dependents must be true or false".to_owned()),
-        _ => Err(format!("the parameter {:?} is not known here", oip::excerpt(name))),
+        _ => Err(format!("the parameter {:?} is not known here", excerpt(name))),
     }
 }
 
@@ -185,7 +184,7 @@ pub(super) fn read<'a, T: serde::Deserialize<'a> + Default>(body: &'a [u8]) -> R
         return Ok(T::default());
     }
     let wrong = |error: serde_json::Error| {
-        let words = format!("the body is not what this path takes: {}", oip::excerpt(&error.to_string()));
+        let words = format!("the body is not what this path takes: {}", excerpt(&error.to_string()));
         text::or_encoding(body, Fault::new(FaultCode::InvalidRequest, words))
     };
     Ok(serde_json::from_slice::<Named<T>>(body).map_err(wrong)?.0)

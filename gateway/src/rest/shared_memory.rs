@@ -8,8 +8,7 @@ use serde_json::json;
 use crate::{
     answer::Answer,
     auth::Permission,
-    errors::Refusal,
-    oip::invalid,
+    errors::{Refusal, invalid},
     request_context::RequestContext,
     route::{MemoryAction, region_of},
     shared_memory::{Registration, served},
@@ -17,7 +16,7 @@ use crate::{
 
 /// Answers for one region, or for all where the path names none.
 pub(crate) async fn shared_memory(
-    ctx: &mut RequestContext<'_, '_>,
+    ctx: &mut RequestContext<'_>,
     action: MemoryAction,
 ) -> Result<Answer, Refusal> {
     ctx.may(Permission::Infer, None)?;

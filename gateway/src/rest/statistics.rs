@@ -8,8 +8,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    answer::Answer, auth::Permission, errors::Refusal, oip, openapi::written,
-    request_context::RequestContext, route::Target, shared::in_time,
+    answer::Answer, auth::Permission, errors::Refusal, models, request_context::RequestContext,
+    route::Target, schema_refs, shared::in_time,
 };
 
 /// What models have done, in Triton's names.
@@ -32,12 +32,12 @@ struct Row<'a> {
     inference_count: u64,
     /// Runs of the model.
     execution_count: u64,
-    #[schemars(with = "Durations<written::Spent>")]
+    #[schemars(with = "Durations<schema_refs::Spent>")]
     inference_stats: Durations,
     /// By a response's place among those to its request: each request has one, so there is "0" alone.
-    #[schemars(with = "BTreeMap<String, Responses<written::Spent>>")]
+    #[schemars(with = "BTreeMap<String, Responses<schema_refs::Spent>>")]
     response_stats: BTreeMap<&'static str, Responses>,
-    #[schemars(with = "Vec<written::BatchStatistics>")]
+    #[schemars(with = "Vec<schema_refs::BatchStatistics>")]
     batch_stats: &'a [BatchStatistics],
     /// What it holds on all nodes together; empty where nobody measured it.
     memory_usage: Vec<MemoryUsage>,
@@ -134,19 +134,19 @@ impl<'a> From<&'a ModelStatistics> for Row<'a> {
 
 /// Answers with one model, or with all that the caller may see.
 pub(crate) async fn statistics(
-    ctx: &RequestContext<'_, '_>,
+    ctx: &RequestContext<'_>,
     target: Option<&Target<'_>>,
 ) -> Result<Answer, Refusal> {
     let params = match target {
         None => StatisticsParams::default(),
         Some(target) => {
             let models = ctx.cluster().models();
-            let model = oip::find(&models, &target.model, target.version.as_deref())?;
+            let model = models::find(&models, &target.model, target.version.as_deref())?;
             let version = target.version.is_some().then_some(model.version);
             StatisticsParams { model: Some(model.name.clone()), version }
         }
     };
-    let _place = ctx.enter()?;
+    let _permit = ctx.enter()?;
     let deadline = ctx.deadline(None);
     let result = in_time(deadline, ctx.cluster().statistics(params, deadline)).await?;
     let is_seen =

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -10,31 +10,32 @@ use std::{
 
 use bytes::Bytes;
 use http::StatusCode;
-use lineside_client::InferCall;
-use lineside_wire::{CallContext, Fault, FaultCode, NodeId};
+use lineside_wire::{CallContext, Fault, FaultCode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use super::{
-    Given, Params, RpcCall, answer_query, may, read,
+    Given, Params, RpcCall, answer_query, read,
     table::{self, Row, Wire},
     work,
 };
 use crate::{
     answer::Answer,
+    aside,
     auth::{Caller, Cost},
     body::Reserved,
     discover,
     errors::Refusal,
     explain::Flight,
-    gateway::Gateway,
-    head, jobs,
+    head,
+    inference::{Envelope, Inference, InferenceError},
     jsonrpc::{self, Call, Document, Id, Outcome},
     oip::{self, InferRequest},
     request_context::RequestContext,
     request_log::{Ended, LoggedRequest},
     route,
+    services::Shard,
     shared::{has_run, shorter},
     socket::{Out, Outbox},
 };
@@ -46,11 +47,11 @@ pub(super) const ITEM: &str = "$/item";
 const ID_CHARS_MAX: usize = 64;
 
 /// `POST /rpc`.
-pub(crate) async fn answer(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, Refusal> {
+pub(crate) async fn answer(shard: &Shard, ctx: &mut RequestContext<'_>) -> Result<Answer, Refusal> {
     let (bytes, room) = ctx.json().await?;
-    let _place = ctx.enter()?;
+    let _permit = ctx.enter()?;
     let document = Document::read(&bytes);
-    let mut asker = Asker::new(ctx.gateway, &ctx.caller, Wire::Http, ctx.arrived(), document.entries().len());
+    let mut asker = Asker::new(shard, ctx.caller, Wire::Http, ctx.arrived(), document.entries().len());
     asker.id = ctx.state.id.to_str().unwrap_or_default().to_owned();
     (asker.timeout, asker.traceparent) = (ctx.timeout, head::traceparent(&ctx.head.headers));
     asker.affinity = head::affinity(&ctx.head.headers)?;
@@ -66,15 +67,15 @@ pub(crate) async fn answer(ctx: &mut RequestContext<'_, '_>) -> Result<Answer, R
         }
         None => Answer::text(StatusCode::NO_CONTENT, "application/json", Bytes::new()),
     };
-    if let Some(Worked { node, attempts, flight }) = asker.worked() {
-        (answer.node, answer.attempts, answer.flight) = (node, Some(attempts), Some(flight));
+    if let Some(flight) = asker.worked() {
+        (answer.node, answer.attempts, answer.flight) = (flight.node, Some(flight.attempts), Some(flight));
     }
     Ok(answer)
 }
 
 /// What the calls of one request or message have together.
 pub(crate) struct Asker<'a> {
-    pub(crate) gateway: &'a Arc<Gateway>,
+    pub(crate) shard: &'a Shard,
     pub(crate) caller: &'a Caller,
     wire: Wire,
     pub(crate) arrived: Instant,
@@ -94,31 +95,23 @@ pub(crate) struct Asker<'a> {
     /// Bytes that the results may still have; `None` of a single request, which only the gateway's room limits.
     left: Mutex<Option<usize>>,
     /// Who worked: one entry per inference.
-    work: Mutex<Vec<Worked>>,
+    work: Mutex<Vec<Flight>>,
     /// The room of all answers.
     room: Mutex<Option<Reserved>>,
 }
 
-/// Who worked for an inference, after how many tries.
-#[derive(Clone, Copy)]
-pub(crate) struct Worked {
-    pub(super) node: Option<NodeId>,
-    pub(super) attempts: u8,
-    pub(super) flight: Flight,
-}
-
 impl<'a> Asker<'a> {
     pub(crate) fn new(
-        gateway: &'a Arc<Gateway>,
+        shard: &'a Shard,
         caller: &'a Caller,
         wire: Wire,
         arrived: Instant,
         entries: usize,
     ) -> Self {
         // The results of a batch are held until the last of them is there, so together they may be as long as a body.
-        let left = (entries > 1).then_some(gateway.shared.config().body_bytes_max);
+        let left = (entries > 1).then_some(shard.shared.config().body_bytes_max);
         Self {
-            gateway,
+            shard,
             caller,
             wire,
             arrived,
@@ -135,9 +128,15 @@ impl<'a> Asker<'a> {
         }
     }
 
-    pub(super) fn record(&self, logged: &mut LoggedRequest, worked: Worked) {
-        logged.flight = Some(worked.flight);
-        self.work.lock().unwrap_or_else(PoisonError::into_inner).push(worked);
+    fn record(&self, logged: &mut LoggedRequest, flight: Flight) {
+        logged.flight = Some(flight);
+        self.work.lock().unwrap_or_else(PoisonError::into_inner).push(flight);
+    }
+
+    /// Logs the attempts of a failed inference, and returns its fault.
+    pub(super) fn failed(&self, logged: &mut LoggedRequest, error: InferenceError) -> Fault {
+        error.flight().into_iter().for_each(|flight| self.record(logged, flight));
+        error.fault
     }
 
     fn keep(&self, more: Reserved) {
@@ -154,13 +153,13 @@ impl<'a> Asker<'a> {
     /// There is none. What was called has run.
     pub(crate) fn room(&self, answer: usize) -> Result<Reserved, Fault> {
         let room = self.room.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let mut room = room.map_or_else(|| self.gateway.shared.bodies.reserve(0), Ok)?;
+        let mut room = room.map_or_else(|| self.shard.shared.bodies.reserve(0), Ok)?;
         room.cover(answer).map_err(has_run)?;
         Ok(room)
     }
 
     /// Who worked for this request, when it was one inference: an answer's head can name only one.
-    pub(crate) fn worked(self) -> Option<Worked> {
+    pub(crate) fn worked(self) -> Option<Flight> {
         match self.work.into_inner().unwrap_or_else(PoisonError::into_inner)[..] {
             [only] => Some(only),
             _ => None,
@@ -189,32 +188,32 @@ impl Asker<'_> {
         let row = if self.paid.swap(false, Ordering::Relaxed) {
             return self.run(table::find(&call.method, self.wire)?, &call).await;
         } else {
-            self.gateway.charge_more(self.caller, Cost::ONE)?;
+            self.shard.charge(self.caller, Cost::ONE)?;
             table::find(&call.method, self.wire)?
         };
-        let _place = self.gateway.shared.enter(self.caller.charged)?;
+        let _permit = self.shard.shared.enter(self.caller.charged)?;
         self.run(row, &call).await
     }
 
     async fn run(&self, row: &Row, call: &Call<'_>) -> Outcome {
-        let cluster = &*self.gateway.cluster;
-        let shared = &*self.gateway.shared;
+        let cluster = &*self.shard.cluster;
+        let shared = &*self.shard.shared;
         let given = match read(shared, self.caller, row, &Json(call.params))? {
-            RpcCall::Query(query) => answer_query(cluster, shared, &query),
+            RpcCall::Query(query) => answer_query(self.shard, &query),
             RpcCall::Work(asked) => {
                 let deadline = asked.deadline(shared, self.arrived, self.timeout);
                 work(cluster, asked, deadline).await?
             }
-            RpcCall::Jobs(request) => Given::Jobs(jobs::rpc::call(self.gateway, self.caller, request).await?),
+            RpcCall::Jobs(request) => Given::Jobs(request.call(&self.shard.job_service(self.caller)).await?),
             RpcCall::Ready(given) => *given,
             RpcCall::Infer => {
                 let mut logged = self.logged(call);
-                let outcome = self.infer(row, call, &mut logged).await;
+                let outcome = self.infer(call, &mut logged).await;
                 return self.end_logged(logged, outcome);
             }
             RpcCall::Generate => {
                 let mut logged = self.logged(call);
-                let outcome = self.generate(row, call, &mut logged).await;
+                let outcome = self.generate(call, &mut logged).await;
                 return self.end_logged(logged, outcome);
             }
             RpcCall::Discover => {
@@ -238,73 +237,78 @@ impl Asker<'_> {
 
     fn end_logged(&self, logged: LoggedRequest, outcome: Outcome) -> Outcome {
         if self.is_logged {
-            logged.end_as(&self.gateway.shared, outcome.as_ref());
+            logged.end_as(&self.shard.shared, outcome.as_ref());
         } else {
             // The HTTP request is written down instead, but it has status 200 and names no model.
             let ended = outcome.as_ref().map_or_else(Ended::from, |_| Ended::well(StatusCode::OK));
-            logged.count(&self.gateway.shared, &ended);
+            logged.count(&self.shard.shared, &ended);
         }
         outcome
     }
 
-    /// The trace of what an inference asks of nodes, where its params name one.
-    pub(super) fn trace(&self, logged: &mut LoggedRequest, extra: &Extra) -> Option<String> {
+    /// Returns the inference service for one call.
+    pub(super) fn inference(&self, logged: &mut LoggedRequest, extra: &Extra) -> Inference<'_> {
         let traceparent = extra.traceparent().or_else(|| self.traceparent.clone());
-        if self.is_logged { logged.trace(&self.gateway.shared, traceparent) } else { traceparent }
+        let traceparent =
+            if self.is_logged { logged.trace(&self.shard.shared, traceparent) } else { traceparent };
+        let envelope = Envelope {
+            context: CallContext { traceparent, affinity: self.affinity.clone(), ..CallContext::default() },
+            // Every call has one, whatever its method.
+            has_permit: true,
+            ..Envelope::new(self.arrived, shorter(self.timeout, extra.timeout()))
+        };
+        Inference::new(&self.shard.gateway, self.caller, envelope)
     }
 
-    async fn infer(&self, row: &Row, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
-        let shared = &*self.gateway.shared;
-        let (extra, request) = inference(call.params)?;
+    async fn infer(&self, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
+        let bodies = &self.shard.shared.bodies;
+        let json_bytes = call.params.map_or(0, |params| params.get().len());
+        let (extra, request) = if aside::is_large(json_bytes) {
+            // The worker owns what it reads. Copying takes a hundredth of the time that parsing does.
+            let (room, params) = (bodies.reserve(json_bytes)?, call.params.map(RawValue::to_owned));
+            aside::run(json_bytes, move || (inference(params.as_deref()), room).0).await?
+        } else {
+            inference(call.params)?
+        };
         let items = self.items.as_ref().zip(call.id).filter(|_| extra.stream);
         if extra.stream && self.items.is_none() {
             let text = "params: a streamed result needs the WebSocket at /rpc/ws: leave stream out";
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
-        let model = request.params.model.clone();
-        logged.is_for(model.as_str());
-        may(shared, self.caller, row, Some(model.as_str()))?;
-        self.gateway.charge_more(self.caller, Cost { calls: 0, bytes: 0, model: Some(model.as_str()) })?;
-        let made = shared.bodies.reserve(request.made)?;
+        logged.is_for(request.params.model.as_str());
+        let made = bodies.reserve(request.made)?;
         if request.wants.any_binary() {
             let text = "JSON-RPC carries no binary tensor data: ask for base64 (encoding), or use POST /v2/models/{model}/infer";
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
-        let timeout = shorter(shorter(self.timeout, extra.timeout()), request.timeout);
-        let context = CallContext {
-            traceparent: self.trace(logged, &extra),
-            priority: request.priority,
-            session: request.session,
-            affinity: shared.affinity(self.caller, request.affinity.or_else(|| self.affinity.clone())),
-            ..CallContext::default()
-        };
-        let deadline = shared.deadline(self.arrived, timeout);
-        let call = InferCall { params: request.params, payload: request.payload, deadline, context };
-        let answered = shared.infer(&*self.gateway.cluster, call).await;
-        let (reply, mut room) = answered.map_err(|(error, fault)| {
-            let node = error.node();
-            let attempts = error.attempts();
-            self.record(logged, Worked { node, attempts, flight: Flight::failed(node, attempts) });
-            fault
-        })?;
-        let node = Some(reply.report.node);
-        let attempts = reply.report.attempts;
-        self.record(logged, Worked { node, attempts, flight: Flight::from(&reply.report) });
+        let (request, id, wants) = request.into_parts();
+        let outcome = self.inference(logged, &extra).infer(request).await;
+        let (reply, mut room) = outcome.map_err(|error| self.failed(logged, error))?;
+        self.record(logged, Flight::from(&reply.report));
         drop(made);
-        let answer = oip::write(reply, request.id.as_deref(), &request.wants)?;
-        room.grow(answer.json.len()).map_err(has_run)?;
-        let json = String::from_utf8(answer.json).map_err(|error| broken(&error))?;
+        let json_bytes = reply.payload.len().saturating_mul(oip::JSON_TIMES);
+        let write = move || {
+            let json = oip::write(reply, id.as_deref(), &wants)?.json;
+            room.grow(json.len()).map_err(has_run)?;
+            let json = String::from_utf8(json).map_err(|error| broken(&error))?;
+            Ok::<_, Fault>((RawValue::from_string(json).map_err(|error| broken(&error))?, room))
+        };
+        let (json, room) = aside::run(json_bytes, write).await?;
         match items {
             Some((outbox, id)) => stream(outbox, id, json, room).await,
-            None => self.held(json, room),
+            None => self.held_raw(json, room),
         }
     }
 
     /// A result, and the room that it takes until it is written.
     pub(super) fn held(&self, json: String, room: Reserved) -> Outcome {
-        self.spend(json.len())?;
+        self.held_raw(RawValue::from_string(json).map_err(|error| broken(&error))?, room)
+    }
+
+    fn held_raw(&self, json: Box<RawValue>, room: Reserved) -> Outcome {
+        self.spend(json.get().len())?;
         self.keep(room);
-        RawValue::from_string(json).map_err(|error| broken(&error))
+        Ok(json)
     }
 }
 
@@ -318,7 +322,7 @@ pub(crate) fn inference(params: Option<&RawValue>) -> Result<(Extra, InferReques
 }
 
 /// Sends the one part of a streamed result that a model gives today, and gives its end.
-async fn stream(outbox: &Outbox, id: Id<'_>, json: String, room: Reserved) -> Outcome {
+async fn stream(outbox: &Outbox, id: Id<'_>, item: Box<RawValue>, room: Reserved) -> Outcome {
     #[derive(Serialize)]
     struct Item<'a> {
         id: Id<'a>,
@@ -329,7 +333,7 @@ async fn stream(outbox: &Outbox, id: Id<'_>, json: String, room: Reserved) -> Ou
     struct Ended {
         items: u64,
     }
-    let item = RawValue::from_string(json).map_err(|error| broken(&error))?;
+
     let text = jsonrpc::notification(ITEM, &Item { id, number: 0, item });
     // The connection that nobody writes any more is gone, and with it this call.
     drop(outbox.send(Out::Text(text, Some(room))).await);

@@ -2,11 +2,7 @@
 
 use lineside_wire::{Fault, FaultCode, gateway_method, method};
 
-use crate::{
-    Order,
-    auth::Permission,
-    jobs::{self, rpc::Call},
-};
+use crate::{Order, auth::Permission, jobs::rpc::JobMethod};
 
 /// How a call comes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +25,7 @@ pub(crate) enum Method {
     ModelsLoad,
     ModelsUnload,
     ModelsStatistics,
-    Jobs(jobs::rpc::Call),
+    Jobs(JobMethod),
     ClusterMembers,
     ClusterStatus,
     JobsSubscribe,
@@ -164,7 +160,7 @@ const JOB: Param = needed("id", "Text", "The id of a job.");
 
 /// A method about jobs. They are allowed to whoever may run models.
 const fn of_jobs(
-    call: Call,
+    call: JobMethod,
     name: &'static str,
     takes: &'static [Param],
     gives: &'static str,
@@ -276,10 +272,10 @@ pub(crate) const TABLE: &[Row] = &[
         "StatisticsResult",
         "What the models have done, summed over the nodes.",
     ),
-    of_jobs(Call::Submit, method::JOBS_SUBMIT, SUBMIT, "Job", "Takes a request for later."),
-    of_jobs(Call::Get, method::JOBS_GET, &[JOB], "Job", "One job, with its result."),
+    of_jobs(JobMethod::Submit, method::JOBS_SUBMIT, SUBMIT, "Job", "Takes a request for later."),
+    of_jobs(JobMethod::Get, method::JOBS_GET, &[JOB], "Job", "One job, with its result."),
     of_jobs(
-        Call::List,
+        JobMethod::List,
         method::JOBS_LIST,
         &[
             optional("limit", "Count", "How many at most."),
@@ -289,10 +285,16 @@ pub(crate) const TABLE: &[Row] = &[
         "Jobs",
         "The caller's jobs, the latest first.",
     ),
-    of_jobs(Call::Cancel, method::JOBS_CANCEL, &[JOB], "Job", "Cancels a job that has not ended."),
-    of_jobs(Call::Retry, method::JOBS_RETRY, &[JOB], "Job", "Runs a job again that failed or was cancelled."),
+    of_jobs(JobMethod::Cancel, method::JOBS_CANCEL, &[JOB], "Job", "Cancels a job that has not ended."),
     of_jobs(
-        Call::Watch,
+        JobMethod::Retry,
+        method::JOBS_RETRY,
+        &[JOB],
+        "Job",
+        "Runs a job again that failed or was cancelled.",
+    ),
+    of_jobs(
+        JobMethod::Watch,
         method::JOBS_WATCH,
         &[
             JOB,

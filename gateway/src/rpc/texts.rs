@@ -2,31 +2,20 @@
 
 use std::borrow::Cow;
 
-use lineside_wire::{
-    CallContext, Fault, FaultCode, FinishReason, GeneratedEnd, GeneratedItem, ModelName, ToolCall,
-};
+use lineside_wire::{Fault, FaultCode, FinishReason, GeneratedEnd, GeneratedItem, ModelName, ToolCall};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::{
-    json::{Asker, Extra, ITEM, Worked, broken, by_name},
-    may,
-    table::Row,
-};
+use super::json::{Asker, Extra, ITEM, broken, by_name};
 use crate::{
-    auth::Cost,
-    explain::Flight,
-    generation::{self, Prompt, RunningText, TextOptions, TextRequest, WholeText},
+    inference::{FinishedGeneration, Generation, GenerationOptions, GenerationRequest, Prompt},
     jsonrpc::{self, Call, Id, Outcome},
     request_log::LoggedRequest,
-    shared::shorter,
     socket::{Out, Outbox},
 };
 
 impl Asker<'_> {
-    pub(super) async fn generate(&self, row: &Row, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
-        let shared = &self.gateway.shared;
-        let cluster = &*self.gateway.cluster;
+    pub(super) async fn generate(&self, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
         let (extra, options, params) = text(call.params)?;
         let prompt = params.prompt()?;
         let TextParams { model, version, .. } = params;
@@ -35,39 +24,22 @@ impl Asker<'_> {
             let text = "params: a streamed result needs the WebSocket at /rpc/ws: leave stream out";
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
-        // Where the call names no model, its caller may still not use the one that is found.
-        may(shared, self.caller, row, model.as_deref())?;
-        let models = self.caller.visible_models(cluster.models());
-        let found = generation::find(&models, model.as_deref(), version.as_deref())?;
-        let model = found.0.name.clone();
-        logged.is_for(model.as_str());
-        may(shared, self.caller, row, Some(model.as_str()))?;
-        self.gateway.charge_more(self.caller, Cost { calls: 0, bytes: 0, model: Some(model.as_str()) })?;
-        let request = TextRequest::new(found, version.is_some(), &options, &prompt)?;
-        drop(models);
-        let timeout = shorter(self.timeout, extra.timeout());
-        let context = CallContext {
-            traceparent: self.trace(logged, &extra),
-            affinity: shared.affinity(self.caller, self.affinity.clone()),
-            ..CallContext::default()
-        };
-        let begun = shared.generate(cluster, None, request, timeout, context).await;
-        let text = begun.map_err(|(error, fault)| {
-            let node = error.node();
-            let attempts = error.attempts();
-            self.record(logged, Worked { node, attempts, flight: Flight::failed(node, attempts) });
-            fault
-        })?;
-        logged.flight = Some(Flight::failed(Some(text.node()), text.attempts()));
+        let inference = self.inference(logged, &extra);
+        let model = inference.language_model(model.as_deref(), version.as_deref())?;
+        logged.is_for(model.name.as_str());
+        let request = GenerationRequest::new(&model, &options, &prompt)?;
+        let text = inference.generate(request).await.map_err(|error| self.failed(logged, error))?;
+        logged.flight = Some(text.flight());
+        let model = model.name;
         let written = match items {
             Some((outbox, id)) => stream_text(outbox, id, &model, text).await?,
             None => {
-                let WholeText { text, tool_calls, end, .. } = text.whole().await?;
+                let FinishedGeneration { text, tool_calls, end, .. } = text.whole().await?;
                 GeneratedText { tool_calls, ..GeneratedText::new(&model, end, Some(text), None) }
             }
         };
         let json = serde_json::to_string(&written).map_err(|error| broken(&error))?;
-        let room = shared.bodies.reserve(json.len())?;
+        let room = self.shard.shared.bodies.reserve(json.len())?;
         self.held(json, room)
     }
 }
@@ -76,14 +48,14 @@ impl Asker<'_> {
 ///
 /// # Errors
 /// Says in words which part of them is wrong.
-pub(crate) fn text(params: Option<&RawValue>) -> Result<(Extra, TextOptions, TextParams<'_>), Fault> {
+pub(crate) fn text(params: Option<&RawValue>) -> Result<(Extra, GenerationOptions, TextParams<'_>), Fault> {
     let params = by_name(params)?;
     let wrong = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
-    let options = serde_json::from_str(params).map_err(wrong)?;
+    let options = GenerationOptions::parse(params.as_bytes()).map_err(wrong)?;
     Ok((Extra::read(params)?, options, serde_json::from_str(params).map_err(wrong)?))
 }
 
-/// The params of `generate_text`, beside [`TextOptions`] and [`Extra`].
+/// The params of `generate_text`, beside [`GenerationOptions`] and [`Extra`].
 #[derive(Deserialize)]
 pub(crate) struct TextParams<'a> {
     #[serde(default, borrow)]
@@ -159,7 +131,7 @@ async fn stream_text<'a>(
     outbox: &Outbox,
     id: Id<'_>,
     model: &'a ModelName,
-    mut text: RunningText,
+    mut text: Generation,
 ) -> Result<GeneratedText<'a>, Fault> {
     #[derive(Serialize)]
     struct Item<'a> {

@@ -77,18 +77,18 @@ pub(super) async fn serve<S>(asking: Asking, io: S)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send,
 {
-    let gateway = Arc::clone(&asking.gateway);
-    let Ok(meter) = Meter::new(&gateway.shared.bodies, Instant::now()) else { return };
+    let shard = Arc::clone(&asking.shard);
+    let Ok(meter) = Meter::new(&shard.shared.bodies, Instant::now()) else { return };
     let io = Metered { io, meter: meter.clone() };
-    let settings = websocket_config(&gateway.shared.config());
+    let settings = websocket_config(&shard.shared.config());
     let (sink, stream) = WebSocketStream::from_raw_socket(io, Role::Server, Some(settings)).await.split();
     let (outbox, inbox) = mpsc::channel(OUTBOX_MAX);
     let session = Arc::new(Session::new(asking, outbox));
-    let _counted = gateway.shared.metrics.socket();
+    let _counted = shard.shared.metrics.socket();
     let mut writer = std::pin::pin!(write(sink, inbox));
     let mut leave = std::pin::pin!(async {
-        gateway.leaving.cancelled().await;
-        let notice = gateway.shared.config().notice;
+        shard.leaving.cancelled().await;
+        let notice = shard.shared.config().notice;
         sleep(notice).await;
     });
     let mut driver = Driver { session, stream, meter, calls: JoinSet::new(), beginning: None };
@@ -122,7 +122,7 @@ struct Driver<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     fn handle(&mut self, event: Event) -> Option<End> {
-        let shared = &self.session.asking.gateway.shared;
+        let shared = &self.session.asking.shard.shared;
         match event {
             Event::Read(Some(Ok(message))) => {
                 if let Some(text) = text(message, &self.meter) {
@@ -170,7 +170,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             }
             End::Leaving => {
                 self.session.leave();
-                let drain_max = self.session.asking.gateway.shared.config().drain_max;
+                let drain_max = self.session.asking.shard.shared.config().drain_max;
                 let answered = async { while self.calls.join_next().await.is_some() {} };
                 tokio::select! {
                     _ = timeout(drain_max.saturating_sub(GOODBYE_MAX), answered) => {}

@@ -26,7 +26,6 @@ use super::{
 use crate::{
     auth::{Caller, Cost, Origin},
     body::Reserved,
-    gateway::Gateway,
     jobs::feed::Feed,
     jsonrpc::{self, Call, Document, Id, Outcome},
     rpc::{
@@ -34,6 +33,7 @@ use crate::{
         json::{Asker, Json},
         table::{self, JOBS_SUBSCRIBE, Method, Wire},
     },
+    services::Shard,
 };
 
 /// Calls of one connection that run at one time; beyond it, nothing more is read. As many as a batch may have, so that
@@ -51,7 +51,7 @@ const OWN: &str = "$/";
 
 /// Who asks, from the request that became the connection.
 pub(super) struct Asking {
-    pub(super) gateway: Arc<Gateway>,
+    pub(super) shard: Arc<Shard>,
     /// The `X-Request-Id` of that request.
     pub(super) id: String,
     pub(super) origin: Origin,
@@ -100,7 +100,7 @@ impl Session {
     ///
     /// Its subscriptions are served here too, after the answer that names them.
     pub(super) async fn answer(self: Arc<Self>, text: Bytes, room: Reserved, begins: oneshot::Sender<()>) {
-        let Asking { gateway, timeout, traceparent, affinity, .. } = &self.asking;
+        let Asking { shard, timeout, traceparent, affinity, .. } = &self.asking;
         let document = Document::read(&text);
         let Ok(places) = self.places.acquire_many(places(&document)).await else { return };
         // The reader goes on when this task first gives way, and then every call is known by its id: a shard has one thread.
@@ -110,13 +110,13 @@ impl Session {
             Err(fault) => return self.refuse(document, &fault).await,
         };
         let entries = document.entries().len();
-        let mut asker = Asker::new(gateway, &caller, Wire::Socket, Instant::now(), entries);
+        let mut asker = Asker::new(shard, &caller, Wire::Socket, Instant::now(), entries);
         (asker.timeout, asker.traceparent, asker.affinity) =
             (*timeout, traceparent.clone(), affinity.clone());
         asker.id.clone_from(&self.asking.id);
         asker.items = Some(self.outbox.clone());
         let cost = Cost { calls: 0, bytes: text.len() as u64, model: None };
-        let refused = gateway.charge_more(&caller, cost).err();
+        let refused = shard.charge(&caller, cost).err();
         let watches = Mutex::default();
         let answered = document.answer(|call| self.call(&asker, refused.as_ref(), &watches, call)).await;
         // The message is no longer held, so the answer may take its room.
@@ -140,8 +140,8 @@ impl Session {
     /// # Errors
     /// Its key was revoked, or has ended, since the connection was opened.
     pub(super) fn caller(&self) -> Result<Caller, Fault> {
-        let Asking { gateway, origin, shown, .. } = &self.asking;
-        let caller = gateway.shared.caller(origin, shown);
+        let Asking { shard, origin, shown, .. } = &self.asking;
+        let caller = shard.shared.caller(origin, shown);
         caller.map_err(|refusal| Fault::new(FaultCode::PermissionDenied, refusal.message()))
     }
 
@@ -198,17 +198,17 @@ impl Session {
 
     /// Opens a subscription, whose news begin after the answer.
     fn subscribe(&self, asker: &Asker<'_>, watches: &Mutex<Vec<Watch>>, call: &Call<'_>) -> Outcome {
-        let Asker { gateway, caller, .. } = asker;
-        gateway.charge_more(caller, Cost::ONE)?;
+        let Asker { shard, caller, .. } = asker;
+        shard.charge(caller, Cost::ONE)?;
         let row = table::find(&call.method, Wire::Socket)?;
-        rpc::read(&gateway.shared, caller, row, &Json(call.params))?;
+        rpc::read(&shard.shared, caller, row, &Json(call.params))?;
         let subject = match row.method {
             Method::JobsSubscribe => {
                 let Behind { cursor } = rpc::json::params(call.params)?;
-                Subject::Jobs(Box::new(Feed::new(gateway, caller, &cursor)?))
+                Subject::Jobs(Box::new(Feed::new(shard.job_service(caller), &cursor)?))
             }
-            Method::GatewayWatch => Subject::Page(gateway.shared.feed.subscribe()),
-            _ => Subject::Members(gateway.cluster.changes().ok_or_else(|| {
+            Method::GatewayWatch => Subject::Page(shard.services.feed.subscribe()),
+            _ => Subject::Members(shard.cluster.changes().ok_or_else(|| {
                 let text = "this gateway is not told of changes: ask cluster.members";
                 Fault::new(FaultCode::MethodNotFound, text)
             })?),

@@ -3,9 +3,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lineside_wire::{ActivityResult, Fault, gateway_method, method};
-use serde::{Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use lineside_wire::{Fault, gateway_method, method};
+use serde::Serialize;
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -14,7 +13,7 @@ use crate::{
     auth::Caller,
     jobs::feed::Feed,
     jsonrpc::{self, ErrorObject},
-    page::feed::{self, Snapshot, Told},
+    page::feed::{Snapshot, Told},
     rpc::{
         self,
         table::{self, JOBS_SUBSCRIBE, Wire},
@@ -58,37 +57,6 @@ struct News<T> {
     error: Option<ErrorObject>,
 }
 
-/// An update for the web UI. Its parts are serialised once for all callers, so a scoped key gets a redacted copy.
-#[derive(Serialize)]
-#[serde(untagged)]
-enum PageNews {
-    Complete(feed::News),
-    Redacted(Value),
-}
-
-impl PageNews {
-    fn new(news: feed::News, caller: &Caller) -> Self {
-        if !caller.is_scoped() {
-            return Self::Complete(news);
-        }
-        let mut news = json!(news);
-        // Activity outlives its model, so it can name one that the list of models no longer has.
-        redact(&mut news, "activity", |activity: &mut ActivityResult| {
-            activity.models.retain(|model| caller.sees_model(model.name.as_str()));
-        });
-        Self::Redacted(news)
-    }
-}
-
-/// Edits one field of an update, if it is present. A field that is no `T` becomes null.
-fn redact<T: Serialize + DeserializeOwned>(news: &mut Value, field: &str, edit: impl FnOnce(&mut T)) {
-    let Some(value) = news.get_mut(field) else { return };
-    if let Ok(mut part) = serde_json::from_value(value.take()) {
-        edit(&mut part);
-        *value = json!(part);
-    }
-}
-
 impl Session {
     /// Tells the news until the client or the gateway ends it.
     pub(super) async fn watch(&self, watch: Watch) {
@@ -114,9 +82,9 @@ impl Session {
             // The list is made when there is a place for it: a slow client gets what is so now, not what was so.
             let Ok(place) = self.outbox.reserve().await else { return };
             changes.mark_unchanged();
-            let gateway = &self.asking.gateway;
+            let shard = &self.asking.shard;
             let allowed = self.watcher(method::CLUSTER_WATCH).map(|caller| {
-                let mut members = gateway.cluster.members();
+                let mut members = shard.cluster.members();
                 caller.redact_members(&mut members);
                 members
             });
@@ -145,10 +113,9 @@ impl Session {
             let Ok(place) = self.outbox.reserve().await else { return };
             let snapshot = snapshots.borrow_and_update().clone();
             if let Some(snapshot) = snapshot {
-                let shared = &self.asking.gateway.shared;
+                let shared = &self.asking.shard.shared;
                 let caller = self.watcher(gateway_method::GATEWAY_WATCH);
-                let news =
-                    caller.map(|caller| PageNews::new(snapshot.news(shared, &caller, &mut told), &caller));
+                let news = caller.map(|caller| snapshot.news(shared, &caller, &mut told));
                 match self.news(number, seq, news) {
                     Ok((out, goes_on)) => {
                         place.send(out);
@@ -181,7 +148,7 @@ impl Session {
             let goes_on = error.is_none();
             let news = News { subscription: number.to_string(), seq, result, cursor, error };
             let json = jsonrpc::notification(SUBSCRIPTION, &news);
-            let bodies = &self.asking.gateway.shared.bodies;
+            let bodies = &self.asking.shard.shared.bodies;
             let room = loop {
                 match bodies.reserve(json.len()) {
                     Ok(room) => break room,
@@ -199,7 +166,7 @@ impl Session {
     /// Who watches, if it still may: its key can have ended since the last news.
     fn watcher(&self, method: &str) -> Result<Caller, Fault> {
         let caller = self.caller()?;
-        rpc::may(&self.asking.gateway.shared, &caller, table::find(method, Wire::Socket)?, None)?;
+        rpc::may(&self.asking.shard.shared, &caller, table::find(method, Wire::Socket)?, None)?;
         Ok(caller)
     }
 
@@ -217,7 +184,7 @@ impl Session {
         };
         let news = News { subscription: number.to_string(), seq, result, cursor: None, error };
         let json = jsonrpc::notification(SUBSCRIPTION, &news);
-        let room = self.asking.gateway.shared.bodies.reserve(json.len())?;
+        let room = self.asking.shard.shared.bodies.reserve(json.len())?;
         Ok((Out::Text(json, Some(room)), goes_on))
     }
 }

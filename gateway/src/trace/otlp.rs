@@ -4,18 +4,22 @@
 
 use std::{
     collections::BTreeMap,
+    fmt::Display,
+    path::Path,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
-use http::{Request, StatusCode, Uri, header};
-use http_body_util::Full;
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use lineside_disk::FileWorker;
+use lineside_http::{ClientOptions, HttpClient, Url};
 use lineside_wire::NodeId;
 use prost::Message;
-use tokio::{net::TcpStream, sync::mpsc, time::sleep};
+use tokio::{sync::mpsc, time::sleep};
 
 use super::{Attribute, Kind, QUEUE_MAX, Span};
-use crate::{gateway::Gateway, http_exchange::exchange};
+use crate::{GatewayConfig, gateway::Gateway};
 
 /// How long spans are collected for one request.
 const EVERY: Duration = Duration::from_secs(1);
@@ -23,12 +27,22 @@ const EVERY: Duration = Duration::from_secs(1);
 /// How long the collector may take. Meanwhile the queue fills, and then drops.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
+/// Pauses before a failed export is sent again. Meanwhile the queue fills, so they are few and short.
+const RETRY_AFTER: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(4)];
+
+/// Longest `Retry-After` that is waited for.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
+
+/// Longest file of headers, in bytes.
+const HEADERS_BYTES_MAX: u64 = 16 << 10;
+
 /// Where a collector takes traces, below its address.
 const PATH: &str = "/v1/traces";
 
 /// Sends the spans of all shards. Never ends.
 pub(crate) async fn run(Gateway { cluster, shared, .. }: &Gateway) {
     let Some(mut spans) = shared.tracer.take() else { return std::future::pending().await };
+    let (client, files) = (HttpClient::default(), FileWorker::default());
     let mut was_taken = true;
     loop {
         let mut batch = Vec::new();
@@ -37,11 +51,11 @@ pub(crate) async fn run(Gateway { cluster, shared, .. }: &Gateway) {
         }
         sleep(EVERY).await;
         spans_ready(&mut spans, &mut batch);
-        let Some(collector) = shared.config().traces.clone() else { continue };
+        let config = Arc::clone(&shared.config());
+        let Some(collector) = &config.traces else { continue };
         let count = batch.len() as u64;
         let request = ExportRequest::of(batch, cluster.members().answered_by);
-        let sent = tokio::time::timeout(ANSWER_WITHIN, send(&collector, request.encode_to_vec())).await;
-        let sent = sent.unwrap_or_else(|_| Err(format!("no answer within {ANSWER_WITHIN:?}")));
+        let sent = export(&client, &files, &config, collector, request.encode_to_vec().into()).await;
         if let Err(reason) = &sent {
             shared.metrics.spans_dropped.inc_by(count);
             if was_taken {
@@ -60,23 +74,60 @@ fn spans_ready(spans: &mut mpsc::Receiver<Span>, batch: &mut Vec<Span>) {
     }
 }
 
-async fn send(collector: &str, body: Vec<u8>) -> Result<(), String> {
-    let uri: Uri = collector.parse().map_err(|_| "its address is none".to_owned())?;
-    let authority = uri.authority().ok_or("its address names no host")?;
-    let host = authority.host().trim_matches(['[', ']']);
-    let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(80)));
-    let stream = stream.await.map_err(|error| error.to_string())?;
-    let path = format!("{}{PATH}", uri.path().trim_end_matches('/'));
-    let request = Request::post(path)
-        .header(header::HOST, authority.as_str())
-        .header(header::CONTENT_TYPE, "application/x-protobuf")
-        .header(header::USER_AGENT, concat!("lineside/", env!("CARGO_PKG_VERSION")))
-        .body(Full::new(Bytes::from(body)))
-        .map_err(|error| error.to_string())?;
-    match exchange(stream, request).await?.status() {
-        StatusCode::OK => Ok(()),
-        status => Err(format!("it answered {status}")),
+/// Sends one batch, and again after the failures that the OTLP specification calls retryable.
+async fn export(
+    client: &HttpClient,
+    files: &FileWorker,
+    config: &GatewayConfig,
+    collector: &str,
+    body: Bytes,
+) -> Result<(), String> {
+    let url = format!("{}{PATH}", collector.trim_end_matches('/'));
+    let url = Url::parse(&url).map_err(|error| format!("gateway.traces: {error}"))?;
+    let options =
+        ClientOptions { ca_file: config.traces_ca.as_deref(), proxy: config.traces_proxy.as_deref() };
+    let headers = match config.traces_headers_file.clone() {
+        // Read for each batch, so that a key can be rotated.
+        Some(file) => files.run(move || read_headers(&file)).await.map_err(|error| error.to_string())?,
+        None => HeaderMap::new(),
+    };
+    let mut pauses = RETRY_AFTER.into_iter();
+    loop {
+        let request = client.post(url.clone(), options)?.timeout(ANSWER_WITHIN).headers(headers.clone());
+        let request = request.header(header::CONTENT_TYPE, "application/x-protobuf").body(body.clone());
+        let (reason, retry_after) = match lineside_http::send(request).await {
+            Ok(response) if response.status().is_success() => return Ok(()),
+            Ok(response) => {
+                let reason = format!("it answered {}", response.status());
+                if !matches!(response.status().as_u16(), 429 | 502..=504) {
+                    return Err(reason);
+                }
+                (reason, lineside_http::retry_after(response.headers()))
+            }
+            Err(reason) => (reason, None),
+        };
+        let pause = pauses.next().ok_or(reason)?;
+        sleep(retry_after.map_or(pause, |wait| wait.min(RETRY_AFTER_MAX))).await;
     }
+}
+
+fn read_headers(file: &Path) -> Result<HeaderMap, String> {
+    let failed = |why: &dyn Display| format!("gateway.traces_headers_file: {}: {why}", file.display());
+    let bytes = lineside_disk::read(file, HEADERS_BYTES_MAX).map_err(|error| failed(&error))?;
+    let text = lineside_disk::text::read(bytes.ok_or_else(|| failed(&"it does not exist"))?);
+    let text = text.map_err(|error| failed(&error))?;
+    let lines = text.lines().map(str::trim).enumerate();
+    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let header = |line: &str| {
+        let (name, value) = line.split_once(':')?;
+        Some((HeaderName::try_from(name.trim()).ok()?, HeaderValue::try_from(value.trim()).ok()?))
+    };
+    // The line itself is not repeated: it holds a secret.
+    lines
+        .map(|(at, line)| {
+            header(line).ok_or_else(|| failed(&format!("line {} is not `Name: value`", at + 1)))
+        })
+        .collect()
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_gateway::{GatewayConfig, GatewayError, GatewayServer, Shared};
+use lineside_gateway::{GatewayConfig, GatewayError, GatewayServer, Services, Shared};
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
@@ -41,6 +41,7 @@ pub(crate) struct Gate {
     pub(crate) grpc_address: Option<SocketAddr>,
     pub(crate) line: Arc<Line>,
     pub(crate) shared: Arc<Shared>,
+    pub(crate) services: Arc<Services>,
     pub(crate) shutdown: CancellationToken,
     serving: JoinSet<Result<(), GatewayError>>,
 }
@@ -55,9 +56,14 @@ impl Gate {
     }
 
     pub(crate) fn on(shared: Arc<Shared>) -> Self {
+        Self::serving(Services::new(shared))
+    }
+
+    pub(crate) fn serving(services: Arc<Services>) -> Self {
+        let shared = Arc::clone(&services.shared);
         let line = Arc::new(Line::default());
         let behind = Arc::clone(&line);
-        let server = GatewayServer::bind_shared(Arc::clone(&shared), move |shard| {
+        let server = GatewayServer::bind_shared(Arc::clone(&services), move |shard| {
             behind.shards.lock().unwrap().push(shard);
             Ok(Arc::clone(&behind))
         });
@@ -67,7 +73,7 @@ impl Gate {
         let shutdown = CancellationToken::new();
         let mut serving = JoinSet::new();
         serving.spawn(server.serve(shutdown.clone()));
-        Self { address, grpc_address, line, shared, shutdown, serving }
+        Self { address, grpc_address, line, shared, services, shutdown, serving }
     }
 
     pub(crate) async fn caller(&self) -> Caller {

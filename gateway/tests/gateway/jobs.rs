@@ -7,7 +7,7 @@ use std::{
 };
 
 use lineside_brokers::{Brokers, Member};
-use lineside_gateway::{GatewayConfig, Jobs, JobsConfig, Shared};
+use lineside_gateway::{GatewayConfig, Jobs, JobsConfig, Services, Shared};
 use lineside_wire::{ClusterId, ModelState, NodeId, testing};
 use serde_json::{Value, json};
 
@@ -52,18 +52,18 @@ impl Plant {
 }
 
 fn gate(home: &Path, jobs: JobsConfig, config: GatewayConfig) -> Gate {
-    let shared = Shared::new(config);
+    let services = Services::new(Shared::new(config));
     // The disk of the machine that tests is not the subject.
     let jobs = JobsConfig { disk_free_percent: 0, ..jobs };
-    shared.set_jobs(open(&home.join("jobs"), jobs));
-    Gate::on(shared)
+    services.set_jobs(open(&home.join("jobs"), jobs));
+    Gate::serving(services)
 }
 
 /// Has a gateway take jobs that nobody runs.
 pub(crate) fn take_without_running(gate: &Gate) -> tempfile::TempDir {
     let home = tempfile::tempdir().unwrap();
     let config = JobsConfig { disk_free_percent: 0, ..JobsConfig::default() };
-    gate.shared.set_jobs(open(home.path(), config));
+    gate.services.set_jobs(open(home.path(), config));
     home
 }
 

@@ -12,14 +12,15 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_client::{CallError, InferCall, InferReply, TextCall, TextStream};
 use lineside_gateway::{
-    Change, Cluster, Invitation, LogControl, ModelUpload, Order, PushOptions, PushedModel,
+    Administration, Change, InferenceBackend, Invitation, JobBackend, LogControl, Membership, ModelRegistry,
+    ModelUpload, Order, PushOptions, PushedModel, Telemetry,
 };
 use lineside_wire::{
-    BatchStatistics, BatchingInfo, ChangeParams, ChangeResult, ClusterId, ClusterStatus, Datatype,
-    EngineInfo, Executed, Fault, FaultCode, InferResult, LoadReport, MemberRow, MembersResult, ModelInfo,
-    ModelName, ModelState, ModelStatistics, ModelVersion, NodeChange, NodeId, Parameters, Role, RunReport,
-    Spent, StatisticsParams, StatisticsResult, Tensor, TensorSpec, bytes_tensor, join_tensors, split_tensors,
-    testing,
+    BatchStatistics, BatchingInfo, CallContext, ChangeParams, ChangeResult, ClusterId, ClusterStatus,
+    Datatype, EngineInfo, Executed, Fault, FaultCode, InferResult, LoadReport, MemberRow, MembersResult,
+    ModelInfo, ModelName, ModelState, ModelStatistics, ModelVersion, NodeChange, NodeId, Parameters, Role,
+    RunReport, Spent, StatisticsParams, StatisticsResult, Tensor, TensorSpec, bytes_tensor, join_tensors,
+    split_tensors, testing,
 };
 use tokio::{
     sync::{Semaphore, watch},
@@ -37,6 +38,8 @@ pub(crate) struct Line {
     pub(crate) shards: Mutex<Vec<usize>>,
     /// The calls that came, with the memory of each call's chunks.
     pub(crate) calls: Mutex<Vec<(InferCall, Vec<Bytes>)>>,
+    /// The context of the last generation.
+    pub(crate) generation: Mutex<CallContext>,
     /// Calls of `slow` that wait now, and those that were dropped while they waited.
     pub(crate) waiting: AtomicUsize,
     pub(crate) dropped: AtomicUsize,
@@ -83,6 +86,7 @@ impl Default for Line {
         Self {
             shards: Mutex::default(),
             calls: Mutex::default(),
+            generation: Mutex::default(),
             waiting: AtomicUsize::new(0),
             dropped: AtomicUsize::new(0),
             go: Semaphore::new(0),
@@ -311,24 +315,18 @@ impl ModelUpload for Upload {
     }
 }
 
-impl Cluster for Line {
+impl InferenceBackend for Line {
     fn infer(&self, call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
         Box::pin(self.answer(call))
     }
 
-    fn receive_model(
-        &self,
-        name: ModelName,
-        version: Option<ModelVersion>,
-        _by: String,
-    ) -> BoxFuture<'_, Result<Box<dyn ModelUpload>, Fault>> {
-        Box::pin(async move { Ok(Box::new(Upload { name, version, bytes: 0 }) as Box<dyn ModelUpload>) })
-    }
-
     fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
+        self.generation.lock().unwrap().clone_from(&call.context);
         Box::pin(async move { crate::language::written(&call) })
     }
+}
 
+impl ModelRegistry for Line {
     fn models(&self) -> Arc<[ModelInfo]> {
         let model = |name: &str, version, state| ModelInfo {
             version: ModelVersion(version),
@@ -353,6 +351,34 @@ impl Cluster for Line {
         models.into()
     }
 
+    fn change(
+        &self,
+        change: Change,
+        params: ChangeParams,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<ChangeResult, Fault>> {
+        Box::pin(self.change_on_nodes(change, params, deadline))
+    }
+
+    fn receive_model(
+        &self,
+        name: ModelName,
+        version: Option<ModelVersion>,
+        _by: String,
+    ) -> BoxFuture<'_, Result<Box<dyn ModelUpload>, Fault>> {
+        Box::pin(async move { Ok(Box::new(Upload { name, version, bytes: 0 }) as Box<dyn ModelUpload>) })
+    }
+
+    fn statistics(
+        &self,
+        params: StatisticsParams,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<StatisticsResult, Fault>> {
+        Box::pin(self.sum_statistics(params, deadline))
+    }
+}
+
+impl Membership for Line {
     fn members(&self) -> MembersResult {
         let row = |node, name: &str, state: &str| MemberRow {
             node,
@@ -384,6 +410,10 @@ impl Cluster for Line {
         }
     }
 
+    fn ready(&self) -> Result<(), String> {
+        if self.is_ready.load(Ordering::SeqCst) { Ok(()) } else { Err("no node is alive".to_owned()) }
+    }
+
     fn is_complete(&self) -> bool {
         self.is_complete.load(Ordering::SeqCst)
     }
@@ -391,24 +421,11 @@ impl Cluster for Line {
     fn changes(&self) -> Option<watch::Receiver<()>> {
         Some(self.changed.subscribe())
     }
+}
 
-    fn change(
-        &self,
-        change: Change,
-        params: ChangeParams,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<ChangeResult, Fault>> {
-        Box::pin(self.change_on_nodes(change, params, deadline))
-    }
+impl Telemetry for Line {}
 
-    fn statistics(
-        &self,
-        params: StatisticsParams,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<StatisticsResult, Fault>> {
-        Box::pin(self.sum_statistics(params, deadline))
-    }
-
+impl Administration for Line {
     fn order(
         &self,
         order: Order,
@@ -428,8 +445,6 @@ impl Cluster for Line {
     fn log(&self) -> Option<Arc<dyn LogControl>> {
         self.log.lock().unwrap().clone().map(|log| log as Arc<dyn LogControl>)
     }
-
-    fn ready(&self) -> Result<(), String> {
-        if self.is_ready.load(Ordering::SeqCst) { Ok(()) } else { Err("no node is alive".to_owned()) }
-    }
 }
+
+impl JobBackend for Line {}

@@ -3,7 +3,7 @@
 use std::{net::Ipv4Addr, sync::Arc, time::SystemTime};
 
 use lineside_certs::{Authority, Identity, Subject};
-use lineside_gateway::{GatewayConfig, GatewayRpc, Shared};
+use lineside_gateway::{GatewayConfig, GatewayRpc, Services, Shared};
 use lineside_mesh::{
     CallFailure, Destination, Incoming, Mesh, MeshConfig, Outbound, Reply, Served, Service,
     testing::TestPresence,
@@ -50,7 +50,7 @@ impl Floor {
         };
         let line = Arc::new(Line::default());
         let shared = Shared::new(config);
-        let service = Arc::new(GatewayRpc::new(line.clone(), Arc::clone(&shared)));
+        let service = Arc::new(GatewayRpc::new(line.clone(), Services::new(Arc::clone(&shared))));
         let own = identity(Role::Gateway, "gate");
         let listening = MeshConfig::listening((Ipv4Addr::LOCALHOST, 0).into());
         let gateway =

@@ -7,7 +7,10 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::BoxFuture;
 use lineside_certs::ApiKeyOrder;
 use lineside_client::{CallError, InferCall, InferReply, TextCall, TextStream};
-use lineside_gateway::{Change, Cluster, GatewayConfig, GatewayError, GatewayServer, Shared};
+use lineside_gateway::{
+    Administration, Change, GatewayConfig, GatewayError, GatewayServer, InferenceBackend, JobBackend,
+    Membership, ModelRegistry, Services, Shared, Telemetry,
+};
 use lineside_wire::{
     ChangeParams, ChangeResult, ClusterStatus, Diagnostic, Fault, MembersResult, ModelInfo, ModelState,
     Severity, StatisticsParams, StatisticsResult, Task, problem, testing,
@@ -44,7 +47,7 @@ const NAMES_OTHER_MODELS: &[&str] = &["GET /metrics"];
 /// A cluster whose member names its models in every field that can.
 struct NamingCluster(Line);
 
-impl Cluster for NamingCluster {
+impl InferenceBackend for NamingCluster {
     fn infer(&self, call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
         self.0.infer(call)
     }
@@ -52,11 +55,32 @@ impl Cluster for NamingCluster {
     fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
         self.0.generate(call)
     }
+}
 
+impl ModelRegistry for NamingCluster {
     fn models(&self) -> Arc<[ModelInfo]> {
         self.0.further.lock().unwrap().as_slice().into()
     }
 
+    fn change(
+        &self,
+        change: Change,
+        params: ChangeParams,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<ChangeResult, Fault>> {
+        self.0.change(change, params, deadline)
+    }
+
+    fn statistics(
+        &self,
+        params: StatisticsParams,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<StatisticsResult, Fault>> {
+        self.0.statistics(params, deadline)
+    }
+}
+
+impl Membership for NamingCluster {
     fn members(&self) -> MembersResult {
         let mut member = testing::member("press", self.models().to_vec());
         member.problems.insert(problem::COPIES.to_owned(), format!("{FOREIGN} cannot be copied"));
@@ -87,24 +111,13 @@ impl Cluster for NamingCluster {
     fn changes(&self) -> Option<watch::Receiver<()>> {
         self.0.changes()
     }
-
-    fn change(
-        &self,
-        change: Change,
-        params: ChangeParams,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<ChangeResult, Fault>> {
-        self.0.change(change, params, deadline)
-    }
-
-    fn statistics(
-        &self,
-        params: StatisticsParams,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<StatisticsResult, Fault>> {
-        self.0.statistics(params, deadline)
-    }
 }
+
+impl Telemetry for NamingCluster {}
+
+impl Administration for NamingCluster {}
+
+impl JobBackend for NamingCluster {}
 
 /// A gateway at which another key has sent an image, a bad request and a job to [`FOREIGN`].
 struct TestGateway {
@@ -128,7 +141,8 @@ impl TestGateway {
         let shared = Shared::new(GatewayConfig { recent: 10, ..config() });
         let behind = Arc::clone(&cluster);
         let server =
-            GatewayServer::bind_shared(Arc::clone(&shared), move |_| Ok(Arc::clone(&behind))).unwrap();
+            GatewayServer::bind_shared(Services::new(Arc::clone(&shared)), move |_| Ok(Arc::clone(&behind)))
+                .unwrap();
         // The helpers for callers and sockets take a `Gate`, so one is pointed at this server.
         let mut gate = Gate::open();
         (gate.address, gate.shared) = (server.address(), shared);

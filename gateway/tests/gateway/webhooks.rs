@@ -2,10 +2,10 @@
 
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
-use lineside_gateway::JobsConfig;
+use lineside_gateway::{GatewayConfig, JobsConfig};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::ServerConfig;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::{
     caller::{Caller, Reply},
-    gate::PATIENCE,
+    gate::{Gate, PATIENCE, config},
     jobs::Plant,
 };
 
@@ -207,4 +207,50 @@ async fn with_https_only_a_server_is_told_whose_authority_is_trusted() {
     assert_eq!(hand_in(&mut plant.gate.caller().await, &url).await.status, 201);
     let told = receiver.told().await;
     assert!(told.starts_with("no TLS"), "{told}");
+}
+
+#[tokio::test]
+async fn webhook_to_localhost_with_only_a_query_arrives() {
+    let mut receiver = Receiver::with(&[]).await;
+    let plant =
+        Plant::with(JobsConfig { webhook_hosts: vec!["localhost".to_owned()], ..JobsConfig::default() });
+    let url = format!("http://localhost:{}?line=4", receiver.address.port());
+    assert_eq!(hand_in(&mut plant.gate.caller().await, &url).await.status, 201);
+    let told = receiver.told().await;
+    assert!(told.starts_with("POST /?line=4 HTTP/1.1"), "{told}");
+}
+
+#[tokio::test]
+async fn webhook_goes_through_the_proxy_of_the_settings() {
+    let mut proxy = Receiver::with(&[]).await;
+    let plant = Plant::with(JobsConfig {
+        webhook_hosts: vec!["mes.invalid".to_owned()],
+        webhook_proxy: Some(format!("http://{}", proxy.address)),
+        ..JobsConfig::default()
+    });
+    assert_eq!(hand_in(&mut plant.gate.caller().await, "http://mes.invalid/done").await.status, 201);
+    let told = proxy.told().await;
+    assert!(told.starts_with("POST http://mes.invalid/done "), "{told}");
+}
+
+#[tokio::test]
+async fn traces_are_retried_over_https_with_the_headers_of_their_file() {
+    let home = tempfile::tempdir().unwrap();
+    let (ca, headers) = (home.path().join("plant.pem"), home.path().join("headers"));
+    std::fs::write(&headers, "\u{feff}# Of the collector.\r\nAuthorization: Bearer 7 \r\n").unwrap();
+    let mut collector = Receiver::open(Some(certificate(&ca)), Some(&[503])).await;
+    let gate = Gate::with(GatewayConfig {
+        traces: Some(format!("https://{}", collector.address)),
+        traces_ca: Some(ca),
+        traces_headers_file: Some(headers),
+        ..config()
+    });
+    let body = json!({"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, 2]}]});
+    assert_eq!(gate.caller().await.post("/v2/models/echo/infer", body.to_string()).await.status, 200);
+    let rejected = collector.told().await;
+    assert!(
+        rejected.starts_with("POST /v1/traces ") && rejected.contains("authorization: Bearer 7\r\n"),
+        "{rejected}"
+    );
+    assert_eq!(collector.told().await, rejected);
 }

@@ -278,3 +278,13 @@ async fn a_client_that_goes_away_frees_the_cluster_and_is_counted() {
     let counted = r#"lineside_http_requests_total{route="grpc",code="200"}"#;
     eventually("it is counted", async || gate.metric(counted).await == 1.0).await;
 }
+
+#[tokio::test]
+async fn generation_keeps_its_affinity() {
+    let gate = Gate::open();
+    gate.line.further.lock().unwrap().push(crate::language::talk());
+    let mut request = Request::new(raw("talk", &[("text_input", "BYTES", &[1], b"\x02\0\0\0hi")]));
+    request.metadata_mut().insert("x-lineside-affinity", "belt 4".parse().unwrap());
+    Client::of(&gate).await.inference().model_infer(request).await.unwrap();
+    assert_eq!(gate.line.generation.lock().unwrap().affinity.as_deref(), Some("belt 4"));
+}

@@ -17,7 +17,7 @@ use std::{sync::Arc, time::Duration};
 
 use lineside_client::subject;
 use lineside_discovery::Discovery;
-use lineside_gateway::Shared;
+use lineside_gateway::Services;
 use lineside_wire::{Diagnostic, Severity};
 use tokio::time::{Instant, sleep};
 
@@ -39,7 +39,7 @@ pub(crate) struct HealthMonitor {
     pub(crate) discovery: Discovery,
     pub(crate) cluster_state: Arc<ClusterState>,
     /// The gateway, where there is one.
-    pub(crate) gateway: Option<Arc<Shared>>,
+    pub(crate) gateway: Option<Arc<Services>>,
 }
 
 impl HealthMonitor {
@@ -65,7 +65,10 @@ impl HealthMonitor {
             let now = Instant::now();
             self.publish(subject::VERSIONS, differences.check(&survey, now));
             if let Some(gateway) = &self.gateway {
-                self.publish(subject::REQUESTS, rejections.check(gateway.request_counts(), &survey, now));
+                self.publish(
+                    subject::REQUESTS,
+                    rejections.check(gateway.shared.request_counts(), &survey, now),
+                );
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use lineside_discovery::Discovery;
-use lineside_gateway::Shared;
+use lineside_gateway::Services;
 use lineside_node::Node;
 use lineside_wire::problem;
 use tokio::time::{Instant, sleep};
@@ -22,7 +22,7 @@ pub(crate) struct Problems {
     pub(crate) node: Option<Node>,
     pub(crate) sharing: SharingProblem,
     /// The gateway, where there is one.
-    pub(crate) gateway: Option<Arc<Shared>>,
+    pub(crate) gateway: Option<Arc<Services>>,
     /// What keeps copies of jobs here, if the settings say so.
     pub(crate) engine: Arc<LocalServer>,
 }

@@ -77,11 +77,14 @@ const SHARE_RATE_MIN: u64 = 512 << 10;
 /// Models that are named for the start: a node holds no more versions.
 const MODELS_MAX: usize = 64;
 
-/// Whether this can be the address of a collector, which stands in the plant: it is not asked by HTTPS. Nor by name and
-/// password, which would be in the log with the address.
-fn is_collector(address: &str) -> bool {
-    let host = address.strip_prefix("http://").unwrap_or_default();
-    !host.is_empty() && host.len() <= 256 && host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'@')
+/// Whether a text is the URL of a collector or a proxy. A password in it would show in `config show`.
+fn is_http_url(url: &Option<String>) -> bool {
+    url.as_deref().is_none_or(|url| {
+        let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://")).unwrap_or_default();
+        !host.is_empty()
+            && host.len() <= 256
+            && host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'@')
+    })
 }
 
 /// Servers that keep copies of jobs: NATS has no larger groups that vote.
@@ -320,9 +323,16 @@ method and admins, whoever is let in, or nobody."
     "Pictures that are kept in memory with their verdicts, the latest ones, 64 MiB at most. Holders of an
 API key that names requests.get see them on the page of this gateway."
     gateway.traces: live "the address of a collector without a password, for example \"http://127.0.0.1:4318\", or \"none\""
-        as OrNone, if |collector: &Option<String>| collector.as_deref().is_none_or(is_collector);
+        as OrNone, if is_http_url;
     "Where traces go: a collector that takes OTLP over HTTP. Each request that is traced is told hop by
 hop; see docs/operations/monitoring.md."
+    gateway.traces_headers_file: live "the path of a file, or \"none\"" as OrNone;
+    "File with further headers for the collector, such as its API key: one \"Name: value\" on each line."
+    gateway.traces_ca: live "the path of a file, or \"auto\"";
+    "CA file (PEM) for a collector with HTTPS. \"auto\" uses the system's CAs."
+    gateway.traces_proxy: live "the URL of a proxy without a password, for example \"http://proxy.lan:3128\", or \"none\""
+        as OrNone, if is_http_url;
+    "HTTP proxy for the collector. HTTP_PROXY and HTTPS_PROXY are ignored."
     gateway.shards: "a whole number from 1 to 64, or \"auto\"", if |shards| shards.is_none_or(|n| n.get() <= 64);
     "Threads that serve HTTP, each with its own connections to the nodes. \"auto\" is one per core for
 `lineside gateway` and 1 for `lineside up`, whose cores belong to the models."
@@ -418,6 +428,9 @@ Without it, nobody is called. A host with a port (\"mes.lan:8080\") means that p
 same, so that receivers need to know one secret only."
     jobs.webhook_ca: live "the path of a file, or \"auto\"";
     "The file with the authorities (PEM) that webhooks with HTTPS trust. \"auto\" is the list of the system."
+    jobs.webhook_proxy: live "the URL of a proxy without a password, for example \"http://proxy.lan:3128\", or \"none\""
+        as OrNone, if is_http_url;
+    "HTTP proxy for webhooks. HTTP_PROXY and HTTPS_PROXY are ignored."
     jobs.engine: live "a list of one, three or five names of members, for example [\"press\", \"weld\", \"paint\"]",
         if |members: &Vec<String>| members.iter().all(|name| is_name(name));
     "Members that run servers which keep copies of jobs: with three, jobs survive the loss of their

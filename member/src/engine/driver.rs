@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use lineside_gateway::{JobsConfig, Shared};
+use lineside_gateway::{JobsConfig, Services};
 use lineside_jobs::{EngineSecret, NatsConfig, ServerPorts};
 use lineside_mesh::Mesh;
 use lineside_wire::{EngineConnectParams, EnginePort};
@@ -38,7 +38,7 @@ pub(crate) struct Engine {
     pub(crate) mesh: Mesh,
     pub(crate) settings: watch::Receiver<Arc<Config>>,
     /// Whose jobs are copied, where there is one.
-    pub(crate) gateway: Option<Arc<Shared>>,
+    pub(crate) gateway: Option<Arc<Services>>,
     pub(crate) here: Arc<LocalServer>,
 }
 
@@ -142,7 +142,7 @@ impl Running {
     }
 
     /// Does what the plan says; what is as it says stays as it is.
-    async fn follow(&mut self, plan: &Plan, jobs: &JobsConfig, gateway: Option<&Shared>) -> io::Result<()> {
+    async fn follow(&mut self, plan: &Plan, jobs: &JobsConfig, gateway: Option<&Services>) -> io::Result<()> {
         while self.tasks.try_join_next().is_some() {}
         // Whoever was replaced needs its copies no more.
         let secret = jobs.engine_secret.as_ref().filter(|_| plan.is_named);
@@ -155,7 +155,7 @@ impl Running {
             }
         }
         self.tell_server(plan);
-        if let Some(kept) = gateway.and_then(Shared::jobs) {
+        if let Some(kept) = gateway.and_then(Services::jobs) {
             for server in plan.numbers().skip(self.clients.len()) {
                 let wanted = EngineConnectParams { server, port: EnginePort::Clients };
                 self.clients.push(Forwarder::open(&self.ways, wanted).await?);

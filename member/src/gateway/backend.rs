@@ -16,8 +16,8 @@ use lineside_client::{
     TextCall, TextStream, TryCounts,
 };
 use lineside_gateway::{
-    Change, Check, Cluster, Invitation, LogControl, MembershipReport, ModelUpload, Order, Sessions,
-    TrustReport,
+    Administration, Change, Check, InferenceBackend, Invitation, JobBackend, LogControl, Membership,
+    MembershipReport, ModelRegistry, ModelUpload, Order, Sessions, Telemetry, TrustReport,
 };
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
 use lineside_wire::{
@@ -35,8 +35,7 @@ use super::{operators::Operators, readiness::checks, routing_policy::RoutingPoli
 use crate::{
     authority::trust_metrics::TrustMetrics,
     cluster::{
-        fan_out,
-        fan_out::{AskError, Target},
+        fan_out::{self, AskError, Target},
         local_member::LocalMember,
         state::ClusterState,
     },
@@ -72,7 +71,7 @@ pub(crate) struct ClusterBackend {
     pub(crate) data_dir: PathBuf,
 }
 
-impl Cluster for ClusterBackend {
+impl InferenceBackend for ClusterBackend {
     fn infer(&self, mut call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
         if self.in_background.load(Ordering::Relaxed) {
             call.context.priority = self.lowest_priority(&call.params.model);
@@ -86,7 +85,9 @@ impl Cluster for ClusterBackend {
         }
         Box::pin(self.pool.generate(call))
     }
+}
 
+impl ModelRegistry for ClusterBackend {
     fn models(&self) -> Arc<[ModelInfo]> {
         self.cluster_state.roster().shared_models()
     }
@@ -103,42 +104,6 @@ impl Cluster for ClusterBackend {
             }
             None
         })
-    }
-
-    fn members(&self) -> MembersResult {
-        self.cluster_state.members()
-    }
-
-    fn status(&self) -> ClusterStatus {
-        self.cluster_state.roster().status()
-    }
-
-    fn ready(&self) -> Result<(), String> {
-        self.checks().iter().find_map(Check::hindrance).map_or(Ok(()), |why| Err(why.to_owned()))
-    }
-
-    fn is_complete(&self) -> bool {
-        self.cluster_state.is_complete()
-    }
-
-    fn checks(&self) -> Vec<Check> {
-        checks(&self.cluster_state.roster(), &self.local, self.trust.report().certificate_left)
-    }
-
-    fn tries(&self) -> Option<TryCounts> {
-        Some(self.pool.counts())
-    }
-
-    fn panic(&self) -> Option<Panic> {
-        Some(self.pool.balancer().panic(tokio::time::Instant::now().into_std()))
-    }
-
-    fn membership(&self) -> Option<MembershipReport> {
-        self.cluster_state.membership()
-    }
-
-    fn trust(&self) -> Option<TrustReport> {
-        Some(self.trust.report())
     }
 
     fn change(
@@ -171,6 +136,56 @@ impl Cluster for ClusterBackend {
     ) -> BoxFuture<'_, Result<StatisticsResult, Fault>> {
         Box::pin(self.sum_statistics(params, deadline))
     }
+}
+
+impl Membership for ClusterBackend {
+    fn members(&self) -> MembersResult {
+        self.cluster_state.members()
+    }
+
+    fn status(&self) -> ClusterStatus {
+        self.cluster_state.roster().status()
+    }
+
+    fn diagnostics(&self, members: MembersResult, now: u64) -> Vec<ClusterDiagnostic> {
+        let intended =
+            IntendedReasons { is_by_order: lineside_node::is_by_order, is_by_removal: crate::is_by_removal };
+        Roster::new(members).diagnostics(intended, now)
+    }
+
+    fn ready(&self) -> Result<(), String> {
+        self.checks().iter().find_map(Check::hindrance).map_or(Ok(()), |why| Err(why.to_owned()))
+    }
+
+    fn is_complete(&self) -> bool {
+        self.cluster_state.is_complete()
+    }
+
+    fn checks(&self) -> Vec<Check> {
+        checks(&self.cluster_state.roster(), &self.local, self.trust.report().certificate_left)
+    }
+
+    fn changes(&self) -> Option<watch::Receiver<()>> {
+        Some(self.cluster_state.changed())
+    }
+}
+
+impl Telemetry for ClusterBackend {
+    fn tries(&self) -> Option<TryCounts> {
+        Some(self.pool.counts())
+    }
+
+    fn panic(&self) -> Option<Panic> {
+        Some(self.pool.balancer().panic(tokio::time::Instant::now().into_std()))
+    }
+
+    fn membership(&self) -> Option<MembershipReport> {
+        self.cluster_state.membership()
+    }
+
+    fn trust(&self) -> Option<TrustReport> {
+        Some(self.trust.report())
+    }
 
     fn activity(&self, deadline: Instant) -> BoxFuture<'_, ActivityResult> {
         Box::pin(async move {
@@ -182,7 +197,9 @@ impl Cluster for ClusterBackend {
             sum
         })
     }
+}
 
+impl Administration for ClusterBackend {
     fn order(
         &self,
         order: Order,
@@ -206,10 +223,12 @@ impl Cluster for ClusterBackend {
         Box::pin(self.operators.invite(role, name, self.local.state().address))
     }
 
-    fn changes(&self) -> Option<watch::Receiver<()>> {
-        Some(self.cluster_state.changed())
+    fn log(&self) -> Option<Arc<dyn LogControl>> {
+        self.log.clone()
     }
+}
 
+impl JobBackend for ClusterBackend {
     fn pass_on(
         &self,
         member: NodeId,
@@ -219,12 +238,6 @@ impl Cluster for ClusterBackend {
         Box::pin(self.ask_for_jobs(member, request, deadline))
     }
 
-    fn diagnostics(&self, members: MembersResult, now: u64) -> Vec<ClusterDiagnostic> {
-        let intended =
-            IntendedReasons { is_by_order: lineside_node::is_by_order, is_by_removal: crate::is_by_removal };
-        Roster::new(members).diagnostics(intended, now)
-    }
-
     fn sessions(&self, model: &str) -> Sessions {
         let loads = self.pool.balancer().loads(Instant::now().into_std());
         fan_out::sessions(self.cluster_state.roster().rows(), model, &loads)
@@ -232,10 +245,6 @@ impl Cluster for ClusterBackend {
 
     fn in_background(&self) {
         self.in_background.store(true, Ordering::Relaxed);
-    }
-
-    fn log(&self) -> Option<Arc<dyn LogControl>> {
-        self.log.clone()
     }
 }
 

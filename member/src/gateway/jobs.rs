@@ -1,7 +1,7 @@
 //! The jobs that this member's gateway keeps.
 
 use lineside_brokers::{Brokers, Member};
-use lineside_gateway::{Jobs, Shared};
+use lineside_gateway::{Jobs, Services};
 use lineside_wire::{ClusterId, NodeId};
 
 use crate::config::Config;
@@ -11,7 +11,7 @@ const DIRECTORY: &str = "jobs";
 
 /// Opens the jobs of this member, where it takes some. One whose disk does not do as it should serves without them: what
 /// is asked for at once matters more.
-pub(crate) fn open(config: &Config, (cluster, member): (ClusterId, NodeId), shared: &Shared) {
+pub(crate) fn open(config: &Config, (cluster, member): (ClusterId, NodeId), services: &Services) {
     if !config.jobs.enabled {
         return;
     }
@@ -22,7 +22,7 @@ pub(crate) fn open(config: &Config, (cluster, member): (ClusterId, NodeId), shar
     let longest = config.gateway.body_bytes_max.min(room);
     let brokers = Brokers::new(config.brokers.clone(), known_as, longest);
     match Jobs::open(&directory, (cluster, member), config.jobs.clone(), brokers) {
-        Ok(jobs) => shared.set_jobs(jobs),
+        Ok(jobs) => services.set_jobs(jobs),
         Err(error) => tracing::error!(
             %error, directory = %directory.display(),
             "no jobs are taken: mend the directory, and start this member again"

@@ -9,7 +9,7 @@ use std::{
 
 use lineside_certs::Credentials;
 use lineside_client::{Balancer, Budget, Pool};
-use lineside_gateway::{GatewayError, GatewayRpc, GatewayServer, LogControl, Shared};
+use lineside_gateway::{GatewayError, GatewayRpc, GatewayServer, LogControl, Services, Shared};
 use lineside_mesh::{BindError, Mesh, MeshConfig};
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -20,7 +20,10 @@ use super::{
 };
 use crate::{
     Roles,
-    authority::{https_certificate, https_certificate::HttpsCertificate, trust_metrics::TrustMetrics},
+    authority::{
+        https_certificate::{self, HttpsCertificate},
+        trust_metrics::TrustMetrics,
+    },
     cluster::{mesh_adapters::MemberPresence, state::ClusterState},
     config::Config,
     error::{FailureKind, MemberError, OrFail as _},
@@ -29,7 +32,7 @@ use crate::{
 
 /// The gateway before it answers.
 pub(crate) struct BoundGateway {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) services: Arc<Services>,
     pub(crate) server: GatewayServer,
     pub(crate) balancer: Arc<Balancer>,
     /// The certificate for HTTPS, for whoever keeps it.
@@ -88,7 +91,7 @@ impl GatewayRpcParts<'_> {
             in_background: AtomicBool::new(false),
             data_dir: gateway.data_dir,
         };
-        drop(self.service.gateway.set(GatewayRpc::new(Arc::new(cluster), gateway.shared)));
+        drop(self.service.gateway.set(GatewayRpc::new(Arc::new(cluster), gateway.services)));
         JoinSet::from_iter([gateway.server.serve(closing.clone())])
     }
 }
@@ -144,10 +147,10 @@ pub(crate) fn bind_gateway(
         }))
     };
     let tls = web.as_ref().map(|web| Arc::clone(&web.tls));
-    let shared = Shared::with(settings::gateway_config(config, roles.node), tls, clock);
+    let services = Services::new(Shared::with(settings::gateway_config(config, roles.node), tls, clock));
     let server =
-        GatewayServer::bind_shared(Arc::clone(&shared), cluster).map_err(|error| not_serving(&error))?;
-    Ok(BoundGateway { shared, server, balancer, web, policy, budget, log, data_dir, calls })
+        GatewayServer::bind_shared(Arc::clone(&services), cluster).map_err(|error| not_serving(&error))?;
+    Ok(BoundGateway { services, server, balancer, web, policy, budget, log, data_dir, calls })
 }
 
 /// Why a port of the gateway cannot be had, by the setting that people know.

@@ -87,7 +87,7 @@ impl RunningMember {
             cluster_state: Arc::clone(&self.cluster_state),
             mesh: self.mesh.clone(),
             settings: self.settings.clone(),
-            gateway: self.shared.clone(),
+            gateway: self.services.clone(),
             here: Arc::clone(&self.service.engine),
         };
         self.background.spawn(Box::pin(engine.run()));
@@ -109,7 +109,7 @@ impl RunningMember {
             ca,
             node: self.node.clone(),
             sharing,
-            gateway: self.shared.clone(),
+            gateway: self.services.clone(),
             engine,
         };
         self.background.spawn(problems.tell(Arc::clone(&self.local), self.discovery.clone()));
@@ -117,7 +117,7 @@ impl RunningMember {
             local: Arc::clone(&self.local),
             discovery: self.discovery.clone(),
             cluster_state: Arc::clone(&self.cluster_state),
-            gateway: self.shared.clone(),
+            gateway: self.services.clone(),
         };
         self.background.spawn(monitor.run());
         let watch = AddressWatch {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lineside_disk::FileWorker;
-use lineside_gateway::{LogControl, Shared};
+use lineside_gateway::{LogControl, Services};
 use tokio::sync::watch;
 
 use super::systemd_notify::SystemdNotifier;
@@ -18,7 +18,7 @@ pub(crate) struct Reloader {
     /// The settings in force. Rings at every reading: what they name may be another file under the same name.
     pub(crate) settings: watch::Sender<Arc<Config>>,
     /// The gateway, where there is one, and whether models run beside it.
-    pub(crate) gateway: Option<(Arc<Shared>, bool)>,
+    pub(crate) gateway: Option<(Arc<Services>, bool)>,
     /// By which that gateway chooses nodes.
     pub(crate) policy: Arc<RoutingPolicy>,
     /// Waits for the end of what it has ordered.
@@ -73,9 +73,11 @@ impl Reloader {
         }
         let mut next = Config::clone(&present);
         next.take_live(&new);
-        if let Some((shared, with_models)) = &self.gateway {
-            shared.reload(settings::gateway_config(&next, *with_models));
-            shared.reload_jobs(next.jobs.clone());
+        if let Some((services, with_models)) = &self.gateway {
+            services.shared.reload(settings::gateway_config(&next, *with_models));
+            if let Some(jobs) = services.jobs() {
+                jobs.reload(next.jobs.clone());
+            }
         }
         self.policy.put_in_force(&next.gateway);
         if next.log.level != present.log.level

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lineside_discovery::Discovery;
-use lineside_gateway::{GatewayError, Shared};
+use lineside_gateway::{GatewayError, Services};
 use lineside_mesh::Mesh;
 use lineside_node::Node;
 use tokio::{sync::watch, task::JoinSet};
@@ -25,7 +25,7 @@ pub(crate) struct RunningMember {
     pub(crate) node: Option<Node>,
     pub(crate) service: Arc<MemberService>,
     /// The gateway's limits and counters; told first that it is leaving.
-    pub(crate) shared: Option<Arc<Shared>>,
+    pub(crate) services: Option<Arc<Services>>,
     /// Ends the gateway.
     pub(crate) closing: CancellationToken,
     /// The gateway, until it has closed.

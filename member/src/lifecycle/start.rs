@@ -2,14 +2,19 @@
 
 use std::sync::Arc;
 
-use lineside_certs::Identity;
+use lineside_certs::{Credentials, Identity};
+use lineside_discovery::Opened;
+use lineside_mesh::Mesh;
 use lineside_node::{
-    Node,
+    LoadCheck, Node,
     runtime::{self, RuntimeLibrary},
 };
 use lineside_trust::Refusals;
 use lineside_wire::MemberState;
-use tokio::{sync::watch, task::JoinSet};
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -43,7 +48,7 @@ use crate::{
         routing_policy::RoutingPolicy,
         setup::{BoundGateway, GatewayRpcParts, ShardParts, bind_gateway},
     },
-    models::{self, Catalog, PieceServer, SharingProblem, follow_trust, only_signed},
+    models::{self, Catalog, ModelRequest, PieceServer, SharingProblem, follow_trust, only_signed},
     rpc::service::MemberService,
 };
 
@@ -101,138 +106,57 @@ fn assemble(
     let config = &config;
     // Before anything is written that a first start leaves behind.
     let shares = roles.node && models::shares(config);
-
-    // Who this member is.
     let token = bootstrap.first_token();
     let Bootstrap { identity, origin, clock, authority, problem, seeds } = bootstrap;
-    let skews = Arc::new(ClockSkews::new(clock.behind().is_some()));
-    let metrics = TrustMetrics::new(credentials.clone());
     let ca = authority.map(|authority| CaHandle::start(authority, &credentials)).transpose()?;
     let opened = discovery_setup::open(config, &identity, seeds)?;
     let state = initial_state(config, roles, &identity, ca.is_some(), opened.epoch());
-    let local = LocalMember::new(identity.cluster(), MemberState { settings: Some(store.state()), ..state });
-
-    // What it answers.
-    let catalog = shares.then(|| open_catalog(config, &identity)).flatten();
-    let copies = catalog.as_ref().map(Catalog::at_start).unwrap_or_default();
-    let check = config.node.signed_only.then(|| only_signed(credentials.clone()));
-    let node = library
-        .map(|library| node_setup::start_node(config, &identity, library, copies, check.clone()))
-        .transpose()?;
-    let pieces = node.clone().filter(|_| catalog.is_some());
-    let pieces = pieces.map(|node| PieceServer::new(node, config.node.share_rate.0));
+    let base = Base {
+        config,
+        roles,
+        options,
+        identity: &identity,
+        skews: Arc::new(ClockSkews::new(clock.behind().is_some())),
+        metrics: TrustMetrics::new(credentials.clone()),
+        local: LocalMember::new(identity.cluster(), MemberState { settings: Some(store.state()), ..state }),
+        policy: RoutingPolicy::new(&config.gateway),
+        settings: watch::Sender::new(Arc::new(config.clone())),
+        credentials,
+        ca,
+    };
+    let Models { node, distribution, check } = base.open_models(library, shares)?;
     let (operators, orders) = OperatorRpc::new(options.drain.clone());
     let pushed = SettingsRpc::new(store, options.reload.clone(), options.drain.clone());
     let service = Arc::new(MemberService::new(
-        Arc::clone(&local),
+        Arc::clone(&base.local),
         node.as_ref().map(Node::service),
-        credentials.clone(),
-        ca.clone(),
+        base.credentials.clone(),
+        base.ca.clone(),
         operators,
         pushed.clone(),
-        pieces.as_ref().map(|(server, _)| Arc::clone(server)),
+        distribution.as_ref().map(|(_, (server, _))| Arc::clone(server)),
     ));
-
-    // Its sockets.
-    let presence = Arc::new(MemberPresence { service: Arc::clone(&service), skews: Arc::clone(&skews) });
-    let mesh = mesh_setup::listen(config, &credentials, &presence, &service, ca.as_ref())?;
-    let policy = RoutingPolicy::new(&config.gateway);
-    let shard = ShardParts {
-        credentials: credentials.clone(),
-        presence,
-        service: Arc::clone(&service),
-        metrics: Arc::clone(&metrics),
-        policy: Arc::clone(&policy),
-        log: options.log.clone(),
-    };
-    let mut gateway = roles.gateway.then(|| bind_gateway(config, roles, shard)).transpose()?;
-    if let Some(gateway) = &gateway {
-        jobs::open(config, (identity.cluster(), identity.node()), &gateway.shared);
-    }
-    let (http, grpc) = gateway.as_ref().map_or((None, None), BoundGateway::addresses);
-    let address = mesh_setup::announced_address(config, &mesh);
-    local.change(|state| {
-        state.address = address;
-        state.http = http.and_then(|http| advertised(None, http));
-    });
-
-    // The cluster: others hear of this member from here on.
-    let looks = opened.looks_for_others();
-    let refusals = Refusals::default();
-    let (discovery, dials) = discovery_setup::start(opened, &local, &mesh, &refusals)?;
-    let view = Arc::clone(&discovery.view().borrow());
-    let balancer = gateway.as_ref().map(|gateway| Arc::clone(&gateway.balancer));
-    let context = ClusterContext::new(&skews, &credentials, &discovery, looks);
-    let cluster_state = ClusterState::new(view, balancer, context);
-    drop(service.cluster_state.set(Arc::clone(&cluster_state)));
-
-    // The gateway answers. Before that, the manager of its certificate tells it whose keys are good.
-    let (settings, _) = watch::channel(Arc::new(config.clone()));
-    let shared = gateway.as_ref().map(|gateway| Arc::clone(&gateway.shared));
-    let mut background = JoinSet::new();
-    if let Some(check) = check {
-        background.spawn(follow_trust(check, credentials.clone()));
-    }
-    if let Some(gateway) = &mut gateway {
-        let parts = manager::Parts {
-            credentials,
-            shared: Arc::clone(&gateway.shared),
-            local: Arc::clone(&local),
-            cluster_state: Arc::clone(&cluster_state),
-            mesh: mesh.clone(),
-            ca,
-            settings: settings.subscribe(),
-        };
-        background.spawn(HttpsCertificateManager::new(parts, gateway.web.take()).run());
-    }
-    let closing = CancellationToken::new();
-    let gateway_rpc = GatewayRpcParts {
-        cluster_state: Arc::clone(&cluster_state),
-        service: &service,
-        metrics: Arc::clone(&metrics),
-    };
-    let gateway = gateway.map_or_else(JoinSet::new, |gateway| gateway_rpc.serve(gateway, &closing));
-
+    let sockets = base.bind(&service)?;
+    let (http, grpc) = sockets.gateway.as_ref().map_or((None, None), BoundGateway::addresses);
+    let addresses = AddressFile::new(config, identity.node(), sockets.mesh.local_addr(), http, grpc);
+    let mut running = base.join(opened, sockets, service, node, data_dir)?;
     // Commands on this machine find it.
-    let addresses = AddressFile::new(config, identity.node(), mesh.local_addr(), http, grpc);
-    data_dir.publish(&addresses).or_fail(
+    running.data_dir.publish(&addresses).or_fail(
         FailureKind::Failed,
         format!("cannot write to {}", config.data_dir().display()),
         "free space, or choose another --data-dir",
     )?;
 
-    let reloader = Reloader {
-        config_source: options.config_source.clone(),
-        gateway: shared.as_ref().map(|shared| (Arc::clone(shared), roles.node)),
-        policy,
-        systemd: Arc::clone(&options.systemd),
-        log: options.log.clone(),
-        settings,
-    };
-    let mut running = RunningMember {
-        local,
-        mesh,
-        discovery,
-        cluster_state,
-        node,
-        service,
-        shared,
-        closing,
-        gateway,
-        background,
-        dials,
-        data_dir: Arc::new(data_dir),
-        settings: reloader.settings.subscribe(),
-        systemd: Arc::clone(&options.systemd),
-    };
-    running.follow_cluster(skews);
-    running.follow_trust(config, metrics, refusals);
+    if let Some(check) = check {
+        running.background.spawn(follow_trust(check, base.credentials.clone()));
+    }
     let sharing = SharingProblem::default();
-    if let (Some(catalog), Some(pieces)) = (catalog, pieces) {
+    if let Some((catalog, pieces)) = distribution {
         running.share_models(catalog, pieces, Arc::clone(&sharing));
     }
     running.copy_jobs();
     running.report(config, (problem, sharing), http, addresses.clone());
+    let reloader = base.into_reloader(&running);
     running.take_orders(config, orders, reloader, reloads);
     running.follow_settings(pushed);
     let started = Started {
@@ -242,7 +166,151 @@ fn assemble(
         state: MemberState::clone(&running.local.state()),
         addresses,
         node: running.node.clone(),
-        login: running.shared.as_ref().map(|shared| shared.make_login()),
+        login: running.services.as_ref().map(|services| services.shared.make_login()),
     };
     Ok((running, started))
+}
+
+/// Who this member is, and what every step of its start needs.
+struct Base<'a> {
+    config: &'a Config,
+    roles: Roles,
+    options: &'a RunOptions,
+    identity: &'a Identity,
+    credentials: Credentials,
+    ca: Option<CaHandle>,
+    skews: Arc<ClockSkews>,
+    metrics: Arc<TrustMetrics>,
+    local: Arc<LocalMember>,
+    policy: Arc<RoutingPolicy>,
+    settings: watch::Sender<Arc<Config>>,
+}
+
+/// The part of a member that runs and distributes models.
+struct Models {
+    node: Option<Node>,
+    distribution: Option<(Catalog, PieceService)>,
+    /// Rejects unsigned models, where the settings ask for that.
+    check: Option<LoadCheck>,
+}
+
+type PieceService = (Arc<PieceServer>, mpsc::Receiver<ModelRequest>);
+
+/// Sockets that are open and not served yet.
+struct Sockets {
+    mesh: Mesh,
+    gateway: Option<BoundGateway>,
+}
+
+impl Base<'_> {
+    /// Starts the node, with the replicas that it had before.
+    fn open_models(&self, library: Option<RuntimeLibrary>, shares: bool) -> Result<Models, MemberError> {
+        let Self { config, identity, .. } = *self;
+        let catalog = shares.then(|| open_catalog(config, identity)).flatten();
+        let replicas = catalog.as_ref().map(Catalog::at_start).unwrap_or_default();
+        let check = config.node.signed_only.then(|| only_signed(self.credentials.clone()));
+        let node = library
+            .map(|library| node_setup::start_node(config, identity, library, replicas, check.clone()))
+            .transpose()?;
+        let serve = |(catalog, node)| (catalog, PieceServer::new(node, config.node.share_rate.0));
+        Ok(Models { distribution: catalog.zip(node.clone()).map(serve), node, check })
+    }
+
+    /// Opens the sockets, and notes their addresses in the member's state.
+    fn bind(&self, service: &Arc<MemberService>) -> Result<Sockets, MemberError> {
+        let Self { config, roles, identity, .. } = *self;
+        let presence =
+            Arc::new(MemberPresence { service: Arc::clone(service), skews: Arc::clone(&self.skews) });
+        let mesh = mesh_setup::listen(config, &self.credentials, &presence, service, self.ca.as_ref())?;
+        let shard = ShardParts {
+            credentials: self.credentials.clone(),
+            presence,
+            service: Arc::clone(service),
+            metrics: Arc::clone(&self.metrics),
+            policy: Arc::clone(&self.policy),
+            log: self.options.log.clone(),
+        };
+        let gateway = roles.gateway.then(|| bind_gateway(config, roles, shard)).transpose()?;
+        if let Some(gateway) = &gateway {
+            jobs::open(config, (identity.cluster(), identity.node()), &gateway.services);
+        }
+        let address = mesh_setup::announced_address(config, &mesh);
+        self.local.change(|state| {
+            state.address = address;
+            state.http = gateway.as_ref().and_then(|gateway| advertised(None, gateway.server.address()));
+        });
+        Ok(Sockets { mesh, gateway })
+    }
+
+    /// Joins the cluster and serves the gateway. Others hear of this member from here on.
+    fn join(
+        &self,
+        opened: Opened,
+        Sockets { mesh, gateway }: Sockets,
+        service: Arc<MemberService>,
+        node: Option<Node>,
+        data_dir: DataDirLock,
+    ) -> Result<RunningMember, MemberError> {
+        let looks = opened.looks_for_others();
+        let refusals = Refusals::default();
+        let (discovery, dials) = discovery_setup::start(opened, &self.local, &mesh, &refusals)?;
+        let view = Arc::clone(&discovery.view().borrow());
+        let balancer = gateway.as_ref().map(|gateway| Arc::clone(&gateway.balancer));
+        let context = ClusterContext::new(&self.skews, &self.credentials, &discovery, looks);
+        let cluster_state = ClusterState::new(view, balancer, context);
+        drop(service.cluster_state.set(Arc::clone(&cluster_state)));
+        let mut running = RunningMember {
+            local: Arc::clone(&self.local),
+            mesh,
+            discovery,
+            cluster_state,
+            node,
+            service,
+            services: gateway.as_ref().map(|gateway| Arc::clone(&gateway.services)),
+            closing: CancellationToken::new(),
+            gateway: JoinSet::new(),
+            background: JoinSet::new(),
+            dials,
+            data_dir: Arc::new(data_dir),
+            settings: self.settings.subscribe(),
+            systemd: Arc::clone(&self.options.systemd),
+        };
+        if let Some(gateway) = gateway {
+            self.serve(gateway, &mut running);
+        }
+        running.follow_cluster(Arc::clone(&self.skews));
+        running.follow_trust(self.config, Arc::clone(&self.metrics), refusals);
+        Ok(running)
+    }
+
+    fn serve(&self, mut gateway: BoundGateway, running: &mut RunningMember) {
+        let parts = manager::Parts {
+            credentials: self.credentials.clone(),
+            shared: Arc::clone(&gateway.services.shared),
+            local: Arc::clone(&self.local),
+            cluster_state: Arc::clone(&running.cluster_state),
+            mesh: running.mesh.clone(),
+            ca: self.ca.clone(),
+            settings: self.settings.subscribe(),
+        };
+        // First, because the manager tells the gateway whose keys are valid.
+        running.background.spawn(HttpsCertificateManager::new(parts, gateway.web.take()).run());
+        let parts = GatewayRpcParts {
+            cluster_state: Arc::clone(&running.cluster_state),
+            service: &running.service,
+            metrics: Arc::clone(&self.metrics),
+        };
+        running.gateway = parts.serve(gateway, &running.closing);
+    }
+
+    fn into_reloader(self, running: &RunningMember) -> Reloader {
+        Reloader {
+            config_source: self.options.config_source.clone(),
+            gateway: running.services.clone().map(|services| (services, self.roles.node)),
+            policy: self.policy,
+            systemd: Arc::clone(&self.options.systemd),
+            log: self.options.log.clone(),
+            settings: self.settings,
+        }
+    }
 }

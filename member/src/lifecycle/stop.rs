@@ -87,8 +87,8 @@ async fn leave(mut running: RunningMember) {
     if let Some(state) = running.local.change(|state| state.draining = true) {
         running.discovery.own(state);
     }
-    if let Some(shared) = &running.shared {
-        shared.leave();
+    if let Some(services) = &running.services {
+        services.shared.leave();
     } else if let Some(node) = &running.node {
         node.drain();
     }

@@ -130,11 +130,11 @@ fn parameters_say_how_the_call_is_made_and_outputs_what_comes_back() {
     asked.outputs =
         vec![output("label", Some(Parameter::Integer(3))), output("all", Some(Parameter::Integer(0)))];
     let understood = read(asked.clone(), &NONE).unwrap();
-    assert_eq!(understood.timeout(), Some(Duration::from_micros(1_500)));
+    assert_eq!(understood.scheduling().0, Some(Duration::from_micros(1_500)));
     assert_eq!(understood.params.outputs, ["label", "all"]);
     assert_eq!(understood.params.classification, BTreeMap::from([("label".to_owned(), 3)]));
-    let call = understood.call(Instant::now(), None);
-    assert_eq!((call.context.priority, call.context.session.as_deref()), (2, Some("7")));
+    let call = understood.into_request();
+    assert_eq!((call.priority, call.session.as_deref()), (2, Some("7")));
     assert_eq!(call.params.parameters.get("shift"), Some(&Parameter::Text("night".to_owned())));
 
     asked.outputs.push(output("label", None));

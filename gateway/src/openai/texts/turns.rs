@@ -5,7 +5,6 @@
 use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
-use lineside_wire::CallContext;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep},
@@ -13,10 +12,7 @@ use tokio::{
 
 use crate::{
     errors::Refusal,
-    gateway::Gateway,
-    generation::{RunningText, TextRequest},
-    limit::ClientKey,
-    request_context::RequestContext,
+    inference::{Generation, GenerationRequest, Generations},
 };
 
 /// How long a text waits that others are before, once its request has an answer in part.
@@ -27,36 +23,24 @@ const AGAIN: Duration = Duration::from_secs(1);
 
 /// What all texts of a request have together.
 pub(super) struct Turns {
-    gateway: Arc<Gateway>,
-    charged: ClientKey,
-    timeout: Option<Duration>,
-    context: CallContext,
+    generations: Generations,
     free: Arc<Semaphore>,
 }
 
 /// A text that has begun. The next one begins when this is dropped.
 pub(super) struct Begun {
-    pub(super) text: RunningText,
+    pub(super) text: Generation,
     pub(super) turn: OwnedSemaphorePermit,
 }
 
 impl Turns {
     /// Lets so many run at once.
-    ///
-    /// # Errors
-    /// The head of the request is wrong.
-    pub(super) fn new(ctx: &RequestContext<'_, '_>, at_once: usize) -> Result<Arc<Self>, Refusal> {
-        Ok(Arc::new(Self {
-            gateway: Arc::clone(ctx.gateway),
-            charged: ctx.caller.charged,
-            timeout: ctx.timeout,
-            context: ctx.context()?,
-            free: Arc::new(Semaphore::new(at_once)),
-        }))
+    pub(super) fn new(generations: Generations, at_once: usize) -> Arc<Self> {
+        Arc::new(Self { generations, free: Arc::new(Semaphore::new(at_once)) })
     }
 
     /// As [`Self::begin`], behind others of the same request: what is full is waited for, so that theirs are not lost.
-    pub(super) async fn begin_later(self: Arc<Self>, request: TextRequest) -> Result<Begun, Refusal> {
+    pub(super) async fn begin_later(self: Arc<Self>, request: GenerationRequest) -> Result<Begun, Refusal> {
         let mut until = None;
         loop {
             let refusal = match Arc::clone(&self).begin(request.another(0)).await {
@@ -75,12 +59,9 @@ impl Turns {
     }
 
     /// Waits for its turn, and then for the first token.
-    pub(super) async fn begin(self: Arc<Self>, request: TextRequest) -> Result<Begun, Refusal> {
+    pub(super) async fn begin(self: Arc<Self>, request: GenerationRequest) -> Result<Begun, Refusal> {
         let turn = Arc::clone(&self.free).acquire_owned().await.expect("nobody closes it");
-        let Gateway { shared, cluster, .. } = &*self.gateway;
-        let place = Some(shared.enter_held(self.charged)?);
-        let text = shared.generate(&**cluster, place, request, self.timeout, self.context.clone()).await;
-        let text = text.map_err(|(error, fault)| Refusal::from_call(&error, fault))?;
+        let text = self.generations.start(request).await?;
         Ok(Begun { text, turn })
     }
 }

@@ -9,7 +9,7 @@ use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob, Too
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{generation::WholeText, head::new_request_id};
+use crate::{head::new_request_id, inference::FinishedGeneration};
 
 /// Which of the two forms a request has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -239,10 +239,10 @@ impl Head {
     }
 
     /// The answer with whole texts.
-    pub(super) fn whole(mut self, texts: &[WholeText]) -> Vec<u8> {
+    pub(super) fn whole(mut self, texts: &[FinishedGeneration]) -> Vec<u8> {
         texts.iter().filter_map(|text| text.end.as_ref()).for_each(|end| self.usage.add(end));
         let Self { id, created, model, usage, .. } = &self;
-        let reason = |text: &WholeText| text.end.map(|end| end.reason);
+        let reason = |text: &FinishedGeneration| text.end.map(|end| end.reason);
         match self.form {
             Form::Chat => {
                 let choices = texts.iter().enumerate().map(|(index, text)| ChatChoice {
@@ -374,11 +374,11 @@ mod tests {
 
     #[test]
     fn a_whole_answer_has_what_clients_read() {
-        let text = WholeText {
+        let text = FinishedGeneration {
             text: "a b".to_owned(),
             tokens: vec![token("a"), token(" b")],
             end: Some(end()),
-            ..WholeText::default()
+            ..FinishedGeneration::default()
         };
         let chat = read(&Head::new(Form::Chat, "talk").whole(&[text]));
         let choice = &chat["choices"][0];
@@ -411,7 +411,7 @@ mod tests {
 
     #[test]
     fn calls_of_tools_stand_beside_the_text_and_are_numbered_in_a_stream() {
-        let text = WholeText { tool_calls: vec![call("look")], ..WholeText::default() };
+        let text = FinishedGeneration { tool_calls: vec![call("look")], ..FinishedGeneration::default() };
         let message = &read(&Head::new(Form::Chat, "talk").whole(&[text]))["choices"][0]["message"];
         let function = json!({"name": "look", "arguments": "{\"a\": 1}"});
         let expected = json!({"role": "assistant", "content": null,

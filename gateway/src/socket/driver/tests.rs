@@ -7,20 +7,30 @@ use tokio::io::DuplexStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::*;
-use crate::{Cluster, auth::Origin, gateway::Gateway, shared::Shared};
+use crate::{
+    Administration, InferenceBackend, JobBackend, Membership, ModelRegistry, Telemetry,
+    auth::Origin,
+    gateway::Gateway,
+    services::{Services, Shard},
+    shared::Shared,
+};
 
 /// A cluster without anything.
 struct Empty;
 
-impl Cluster for Empty {
+impl InferenceBackend for Empty {
     fn infer(&self, _: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
         Box::pin(pending())
     }
+}
 
+impl ModelRegistry for Empty {
     fn models(&self) -> Arc<[ModelInfo]> {
         Arc::default()
     }
+}
 
+impl Membership for Empty {
     fn members(&self) -> MembersResult {
         let cluster = ClusterId::from_bytes([1; 16]);
         let answered_by = NodeId::from_bytes([2; 16]);
@@ -47,18 +57,19 @@ impl Cluster for Empty {
     }
 }
 
+impl Telemetry for Empty {}
+
+impl Administration for Empty {}
+
+impl JobBackend for Empty {}
+
 /// A connection and the client's end of it.
 async fn opened(serving: &mut JoinSet<()>) -> WebSocketStream<DuplexStream> {
     let (own, theirs) = tokio::io::duplex(1 << 10);
-    let gateway = Gateway {
-        cluster: Arc::new(Empty),
-        shared: Shared::new(GatewayConfig::default()),
-        leaving: CancellationToken::new(),
-        sockets: TaskTracker::new(),
-    };
+    let services = Services::new(Shared::new(GatewayConfig::default()));
     let origin = Origin { address: [127, 0, 0, 1].into(), certificate: None };
     let asking = Asking {
-        gateway: Arc::new(gateway),
+        shard: Shard::new(Arc::new(Empty), services, CancellationToken::new()),
         id: String::new(),
         origin,
         shown: http::HeaderMap::new(),

@@ -5,18 +5,16 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::stream;
 use http::StatusCode;
-use lineside_wire::{Fault, ModelInfo, ModelVersion, TextModel};
+use lineside_wire::{Fault, ModelVersion};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use super::{Prompt, RunningText, TextOptions, TextRequest};
 use crate::{
     answer::{Answer, event},
     body::Reserved,
     bounded::Object,
-    errors::Refusal,
-    oip::invalid,
-    request_context::RequestContext,
+    errors::{Refusal, invalid},
+    inference::{Generation, GenerationOptions, GenerationRequest, Inference, LanguageModel, Prompt},
     text,
 };
 
@@ -61,20 +59,16 @@ impl Head {
 
 /// Answers a request for a text by its fields, as events where that is wanted.
 pub(crate) async fn answer(
-    ctx: &mut RequestContext<'_, '_>,
-    (model, text): (&ModelInfo, TextModel),
-    has_version: bool,
+    inference: Inference<'_>,
+    model: &LanguageModel,
     (body, room): (Bytes, Reserved),
     is_stream: bool,
 ) -> Result<Answer, Refusal> {
     let wrong = |fault| text::or_encoding(&body, fault);
     let (id, request) =
-        read(&body, |options, prompt| TextRequest::new((model, text), has_version, options, prompt))
-            .map_err(wrong)?;
+        read(&body, |options, prompt| GenerationRequest::new(model, options, prompt)).map_err(wrong)?;
     let head = Head { id, model: model.name.as_str().to_owned(), version: model.version };
-    let place = Some(ctx.shared().enter_held(ctx.caller.charged)?);
-    let begun = ctx.shared().generate(ctx.cluster(), place, request, ctx.timeout, ctx.context()?);
-    let text = begun.await.map_err(|(error, fault)| Refusal::from_call(&error, fault))?;
+    let text = inference.generate(request).await?;
     drop((body, room));
     let node = Some(text.node());
     let attempts = Some(text.attempts());
@@ -89,7 +83,7 @@ pub(crate) async fn answer(
 /// Reads the fields; options stand beside the text or among the parameters.
 fn read<T>(
     body: &[u8],
-    make: impl FnOnce(&TextOptions, &Prompt<'_>) -> Result<T, Fault>,
+    make: impl FnOnce(&GenerationOptions, &Prompt<'_>) -> Result<T, Fault>,
 ) -> Result<(Option<String>, T), Fault> {
     let wrong = |error| {
         invalid(format!("the body is no request for a text: {error}; write {{\"text_input\": \"...\"}}"))
@@ -99,7 +93,7 @@ fn read<T>(
     fields.0.extend(parameters.unwrap_or_default().0);
     let fields: BTreeMap<_, _> = fields.0.iter().filter(|(name, _)| *name != "parameters").collect();
     let options = serde_json::to_vec(&fields).expect("it was JSON");
-    let options: TextOptions = serde_json::from_slice(&options).map_err(wrong)?;
+    let options = GenerationOptions::parse(&options).map_err(wrong)?;
     // A tensor of one element is a text, too.
     let only: Option<[&RawValue; 1]> = serde_json::from_str(text_input.get()).ok();
     let prompt = only.map_or(text_input, |[only]| only);
@@ -110,7 +104,7 @@ fn read<T>(
 }
 
 /// The next part of a text, as an event.
-async fn next(state: Option<(Head, RunningText)>) -> Option<(Vec<u8>, Option<(Head, RunningText)>)> {
+async fn next(state: Option<(Head, Generation)>) -> Option<(Vec<u8>, Option<(Head, Generation)>)> {
     let (head, mut text) = state?;
     loop {
         match text.next().await {

@@ -1,45 +1,50 @@
-//! Texts by language models, whatever protocol asks for them.
+//! Generations by language models, whatever protocol asks for them.
 //!
 //! ```text
-//!   OpenAI, JSON-RPC, generate, QUIC ──> TextOptions + Prompt ──> TextCall ──> a node ──> RunningText, token by token
-//!                                                   └ the node that wrote the last answer of the conversation first
+//! options + prompt ─► GenerationRequest ─► a node, first the one with the conversation's KV cache ─► Generation, token by token
 //! ```
 //!
-//! The time that a request has counts until its first token, and then from each to the next: how long a text becomes,
-//! nobody knows before, and `max_tokens` bounds it.
-
-mod conversation;
-mod fields;
-mod request;
+//! The timeout counts until the first token, and then from each token to the next: nobody knows the length of a completion
+//! beforehand, and `max_tokens` bounds it.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use lineside_client::{CallError, TextCall, TextStream};
+use lineside_client::{TextCall, TextStream};
 use lineside_wire::{
     CallContext, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, LoadReport, ModelInfo,
-    ModelName, ModelState, NodeId, RunReport, TextModel, ToolCall,
+    ModelName, ModelState, ModelVersion, NodeId, RunReport, TextModel, ToolCall,
 };
 use tokio::time::Instant;
 
+use super::{
+    Envelope, Inference, InferenceError,
+    conversation::Conversation,
+    failure, is_known,
+    options::{Document, GenerationOptions, Prompt},
+    permit,
+};
 use crate::{
-    Cluster,
-    errors::{call_fault, known_so_far},
+    auth::Caller,
+    explain::Flight,
+    gateway::Gateway,
     metrics::{Outcome, Pending},
-    oip,
-    shared::{HeldPlace, Shared},
+    models,
+    shared::{Permit, Shared, shorter},
 };
 
-pub(crate) use conversation::Conversations;
-pub(crate) use fields::answer as answer_fields;
-pub(crate) use request::{Prompt, Stops, TextOptions};
+/// A language model that was found for a request, and that the caller may use.
+pub(crate) struct LanguageModel {
+    pub(crate) name: ModelName,
+    pub(crate) version: ModelVersion,
+    /// Unless the client named a version the node chooses: the gateway's list may be a moment old.
+    is_version_named: bool,
+    pub(crate) capabilities: TextModel,
+}
 
-use conversation::Conversation;
-use request::Document;
-
-/// A text that is asked for.
-pub(crate) struct TextRequest {
-    pub(crate) params: GenerateParams,
+/// A generation that is ready to be sent.
+pub(crate) struct GenerationRequest {
+    params: GenerateParams,
     prompt: Bytes,
     conversation: Option<Conversation>,
     /// Whether the answer must keep to something that only some nodes can.
@@ -52,7 +57,7 @@ pub(crate) struct TextRequest {
 ///
 /// # Errors
 /// There is none, or there are several, or it is no language model.
-pub(crate) fn find<'a>(
+fn find<'a>(
     models: &'a [ModelInfo],
     name: Option<&str>,
     version: Option<&str>,
@@ -72,9 +77,9 @@ pub(crate) fn find<'a>(
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
     };
-    let model = oip::find(models, name, version)?;
-    if model.state != ModelState::Ready && !oip::takes_requests(model) {
-        return Err(oip::not_ready(model));
+    let model = models::find(models, name, version)?;
+    if model.state != ModelState::Ready && !models::takes_requests(model) {
+        return Err(models::not_ready(model));
     }
     text(model).ok_or_else(|| {
         let there = match &names[..] {
@@ -86,24 +91,23 @@ pub(crate) fn find<'a>(
     })
 }
 
-impl TextRequest {
+impl GenerationRequest {
     /// A text by this model.
     ///
     /// # Errors
     /// What is wrong with the options or the prompt.
     pub(crate) fn new(
-        (model, text): (&ModelInfo, TextModel),
-        has_version: bool,
-        options: &TextOptions,
+        model: &LanguageModel,
+        options: &GenerationOptions,
         prompt: &Prompt<'_>,
     ) -> Result<Self, Fault> {
-        let version = has_version.then_some(model.version);
+        let version = model.is_version_named.then_some(model.version);
         let document = Document::new(prompt, options);
         let params = options.params(model.name.clone(), version)?;
         let params = GenerateParams { tool_calls: document.has_tools(), ..params };
         let conversation = prompt.messages().and_then(|messages| Conversation::of(&model.name, messages));
         let has_schema = document.has_schema();
-        Ok(Self { params, prompt: document.json(), conversation, has_schema, rows: text.rows })
+        Ok(Self { params, prompt: document.json(), conversation, has_schema, rows: model.capabilities.rows })
     }
 
     /// One that a program has put together, whose prompt is behind its params.
@@ -130,39 +134,108 @@ impl TextRequest {
     }
 }
 
-/// A text on its way. Dropping it ends the text.
-pub(crate) struct RunningText {
+/// A running generation. Dropping it cancels it.
+pub(crate) struct Generation {
     stream: TextStream,
     shared: Arc<Shared>,
     model: ModelName,
     begun: Instant,
     /// The answer so far, where a conversation may go on from it.
     conversation: Option<(Conversation, String)>,
-    _place: Option<HeldPlace>,
+    _permit: Option<Permit>,
     _pending: Pending,
 }
 
-impl Shared {
-    /// Begins a text, and waits for its first token: longer behind a long prompt, unless the request names a `timeout`. It
-    /// keeps its place until its end, where it has one of its own.
-    pub(crate) async fn generate(
-        self: &Arc<Self>,
-        cluster: &dyn Cluster,
-        place: Option<HeldPlace>,
-        request: TextRequest,
-        timeout: Option<Duration>,
-        mut context: CallContext,
-    ) -> Result<RunningText, (CallError, Fault)> {
-        let TextRequest { params, prompt, conversation, has_schema, rows } = request;
-        let config = self.config();
+impl Inference<'_> {
+    /// Finds the language model that a request names; without a name, the only one that the caller sees.
+    ///
+    /// # Errors
+    /// The caller may not use it, there is none or there are several, or it is no language model.
+    pub(crate) fn language_model(
+        &self,
+        name: Option<&str>,
+        version: Option<&str>,
+    ) -> Result<LanguageModel, Fault> {
+        self.language_model_among(self.gateway.cluster.models(), name, version)
+    }
+
+    /// As [`Self::language_model`], in a list that the protocol has already.
+    ///
+    /// # Errors
+    /// As there.
+    pub(crate) fn language_model_among(
+        &self,
+        models: Arc<[ModelInfo]>,
+        name: Option<&str>,
+        version: Option<&str>,
+    ) -> Result<LanguageModel, Fault> {
+        self.authorize(name)?;
+        let models = self.caller.visible_models(models);
+        let (model, capabilities) = find(&models, name, version)?;
+        let is_version_named = version.is_some();
+        Ok(LanguageModel { name: model.name.clone(), version: model.version, is_version_named, capabilities })
+    }
+
+    /// Starts one generation, and waits for its first token.
+    ///
+    /// # Errors
+    /// The gateway rejects the request, or no node begins it.
+    pub(crate) async fn generate(self, request: GenerationRequest) -> Result<Generation, InferenceError> {
+        self.generations(&request.params.model, 1)?.start(request).await
+    }
+
+    /// Admits a request for `count` generations, which the protocol starts as it sees fit.
+    ///
+    /// # Errors
+    /// The caller may not use the model, or is over a rate limit.
+    pub(crate) fn generations(
+        mut self,
+        model: &ModelName,
+        count: u32,
+    ) -> Result<Generations, InferenceError> {
+        self.authorize(Some(model.as_str()))?;
+        self.charge(model.as_str(), count)?;
+        let Envelope { timeout, stream_deadline, has_permit, .. } = self.envelope;
+        let left = stream_deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        Ok(Generations {
+            gateway: Arc::clone(self.gateway),
+            caller: self.caller.clone(),
+            has_permit,
+            timeout: shorter(timeout, left),
+            context: self.context(None),
+        })
+    }
+}
+
+/// The generations of an admitted request. It can outlive the request's handler.
+pub(crate) struct Generations {
+    gateway: Arc<Gateway>,
+    caller: Caller,
+    has_permit: bool,
+    timeout: Option<Duration>,
+    context: CallContext,
+}
+
+impl Generations {
+    /// Starts a generation under a permit of its own, and waits for its first token. Unless the request names a timeout,
+    /// the wait grows with the prefill.
+    ///
+    /// # Errors
+    /// The gateway is full, or no node begins it.
+    pub(crate) async fn start(&self, request: GenerationRequest) -> Result<Generation, InferenceError> {
+        let Gateway { cluster, shared, .. } = &*self.gateway;
+        let permit = permit(shared, &self.caller, self.has_permit)?;
+        let GenerationRequest { params, prompt, conversation, has_schema, rows } = request;
+        let (timeout, mut context) = (self.timeout, self.context.clone());
+        let config = shared.config();
         let patience = timeout.unwrap_or(config.deadline).min(config.deadline_max);
         drop(config);
         let model = params.model.clone();
-        let pending = self.metrics.pending(&model);
-        let known = conversation.as_ref().and_then(|conversation| self.conversations.find(conversation));
+        let pending = shared.metrics.pending(&model);
+        let known = conversation.as_ref().and_then(|conversation| shared.conversations.find(conversation));
         let known_at = known.map(|node| (node, rows));
         let begun = Instant::now();
-        let span = self.trace_call(model.as_str(), &mut context);
+        let span = shared.trace_call(model.as_str(), &mut context);
         let call = TextCall {
             params,
             prompt,
@@ -176,32 +249,35 @@ impl Shared {
             Ok(stream) => {
                 // Until its first token: how long it becomes is its reader's affair, too.
                 if let Some(span) = span {
-                    self.traced_text(span, stream.node, stream.attempts);
+                    shared.traced_text(span, stream.node, stream.attempts);
                 }
-                Ok(RunningText {
+                Ok(Generation {
                     stream,
-                    shared: Arc::clone(self),
+                    shared: Arc::clone(shared),
                     model,
                     begun,
                     conversation: conversation.map(|conversation| (conversation, String::new())),
-                    _place: place,
+                    _permit: permit,
                     _pending: pending,
                 })
             }
             Err(error) => {
-                let fault = known_so_far(cluster, call_fault(&error, || cluster.models()));
+                let fault = failure(&self.gateway, &error);
                 if let Some(span) = span {
-                    self.traced_failure(span, &error, &fault);
+                    shared.traced_failure(span, &error, &fault);
                 }
-                self.metrics.inferred(Some(&model), Outcome::Failed(fault.code, error.attempts()));
-                tracing::debug!(%model, code = fault.code.name(), %error, "a text did not begin");
-                Err((error, fault))
+                shared.metrics.inferred(
+                    is_known(&error).then_some(&model),
+                    Outcome::Failed(fault.code, error.attempts()),
+                );
+                tracing::debug!(%model, code = fault.code.name(), %error, "a generation did not start");
+                Err(InferenceError::of_call(&error, fault))
             }
         }
     }
 }
 
-impl RunningText {
+impl Generation {
     /// Who writes it.
     pub(crate) fn node(&self) -> NodeId {
         self.stream.node
@@ -210,6 +286,11 @@ impl RunningText {
     /// Tries until its first token.
     pub(crate) fn attempts(&self) -> u8 {
         self.stream.attempts
+    }
+
+    /// Returns the attempts until its first token, for the request log.
+    pub(crate) fn flight(&self) -> Flight {
+        Flight::failed(Some(self.stream.node), self.stream.attempts)
     }
 
     /// The next item; `None` behind the last.
@@ -241,8 +322,8 @@ impl RunningText {
     ///
     /// # Errors
     /// Why it did not come to its end.
-    pub(crate) async fn whole(mut self) -> Result<WholeText, Fault> {
-        let mut whole = WholeText::default();
+    pub(crate) async fn whole(mut self) -> Result<FinishedGeneration, Fault> {
+        let mut whole = FinishedGeneration::default();
         while let Some(item) = self.next().await? {
             whole.text.push_str(&item.text);
             whole.tool_calls.extend_from_slice(&item.tool_calls);
@@ -272,9 +353,9 @@ impl RunningText {
     }
 }
 
-/// A text that has come to its end.
+/// A generation that has finished.
 #[derive(Default)]
-pub(crate) struct WholeText {
+pub(crate) struct FinishedGeneration {
     pub(crate) text: String,
     /// The tools that the model calls.
     pub(crate) tool_calls: Vec<ToolCall>,

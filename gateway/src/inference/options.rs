@@ -1,13 +1,13 @@
-//! What clients say of a text, in the names that OpenAI's have. Pure.
+//! The options and the prompt of a generation, in OpenAI's names. Pure.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use lineside_wire::{Fault, GenerateParams, ModelName, ModelVersion};
+use lineside_wire::{Fault, GenerateParams, ModelName, ModelVersion, Sampling};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::{bounded::List, oip::invalid};
+use crate::{bounded::List, errors::invalid};
 
 /// Most texts that end an answer, as nodes have it; one more is read, so that a node can say so.
 const STOPS_MAX: usize = 16;
@@ -18,18 +18,16 @@ const ANSWERS_MAX: u32 = 8;
 /// How a text is to be written. Members that are not named here are passed over.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct TextOptions {
+pub(crate) struct GenerationOptions {
     /// Less than zero is "as many as there is room for".
     pub(crate) max_tokens: Option<i64>,
     pub(crate) max_completion_tokens: Option<i64>,
-    pub(crate) temperature: Option<f32>,
-    pub(crate) top_p: Option<f32>,
-    pub(crate) top_k: Option<i64>,
-    pub(crate) min_p: Option<f32>,
-    pub(crate) repetition_penalty: Option<f32>,
-    /// The same, as llama.cpp's clients call it. Some send both.
+    /// Read by [`Self::parse`]. Not flattened: that would buffer every other field of the body, the messages too.
+    #[serde(skip)]
+    pub(crate) sampling: Sampling,
+    /// `repetition_penalty`, as llama.cpp's and Ollama's clients call it. Some send both.
     pub(crate) repeat_penalty: Option<f32>,
-    pub(crate) seed: Option<i64>,
+
     pub(crate) stop: Option<Stops>,
     /// Answers that are wanted.
     pub(crate) n: Option<u32>,
@@ -62,7 +60,15 @@ pub(crate) enum Stops {
     Several(List<String, STOPS_MAX>),
 }
 
-impl TextOptions {
+impl GenerationOptions {
+    /// Reads the options among the fields of a JSON object.
+    ///
+    /// # Errors
+    /// One of them has the wrong type.
+    pub(crate) fn parse(json: &[u8]) -> serde_json::Result<Self> {
+        Ok(Self { sampling: serde_json::from_slice(json)?, ..serde_json::from_slice(json)? })
+    }
+
     /// The params of a text by this model.
     ///
     /// # Errors
@@ -75,6 +81,7 @@ impl TextOptions {
         if let Some(reason) = self.unserved() {
             return Err(invalid(reason));
         }
+        let repetition_penalty = self.sampling.repetition_penalty.or(self.repeat_penalty);
         let max_tokens = self.max_completion_tokens.or(self.max_tokens);
         Ok(GenerateParams {
             version,
@@ -84,16 +91,10 @@ impl TextOptions {
                 Some(Stops::One(stop)) => vec![stop.clone()],
                 Some(Stops::Several(stops)) => stops.0.clone(),
             },
-            temperature: self.temperature,
-            // -1 is "all" elsewhere.
-            top_k: self.top_k.map(|top_k| u32::try_from(top_k).unwrap_or(0)),
-            top_p: self.top_p,
-            min_p: self.min_p,
-            repetition_penalty: self.repetition_penalty.or(self.repeat_penalty),
-            seed: self.seed.map(i64::cast_unsigned),
             logprobs: self.logprobs,
             ..GenerateParams::new(model)
-        })
+        }
+        .with_sampling(Sampling { repetition_penalty, ..self.sampling }))
     }
 
     /// What nobody serves, or not in this protocol: to pass over it would give another answer than was asked for.
@@ -166,7 +167,7 @@ pub(super) struct Document<'a> {
 }
 
 impl<'a> Document<'a> {
-    pub(super) fn new(prompt: &Prompt<'a>, options: &'a TextOptions) -> Self {
+    pub(super) fn new(prompt: &Prompt<'a>, options: &'a GenerationOptions) -> Self {
         let response_format = options.response_format.as_deref();
         match *prompt {
             Prompt::Text { prompt } => Self { prompt: Some(prompt), response_format, ..Self::default() },
@@ -224,8 +225,8 @@ impl Prompt<'_> {
 mod tests {
     use super::*;
 
-    fn options(json: &str) -> TextOptions {
-        serde_json::from_str(json).unwrap()
+    fn options(json: &str) -> GenerationOptions {
+        GenerationOptions::parse(json.as_bytes()).unwrap()
     }
 
     fn params(json: &str) -> Result<GenerateParams, Fault> {

@@ -1,4 +1,4 @@
-//! Schemas that are written by hand, as types: `#[schemars(with = "written::Spent")]` refers to the one of that name.
+//! Schemas that are written by hand, as types: `#[schemars(with = "schema_refs::Spent")]` refers to the one of that name.
 
 use std::borrow::Cow;
 

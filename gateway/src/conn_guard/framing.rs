@@ -1,0 +1,93 @@
+//! Rejects requests whose framing or host is ambiguous. Pure.
+
+use http::{Version, header, request::Parts, uri::Authority};
+
+use super::ConnGuard;
+use crate::errors::Refusal;
+
+/// Checks what the parser lets through although it can be read in two ways, by us and by a proxy before us.
+///
+/// # Errors
+/// The connection must close: nobody knows where the next request begins.
+pub(crate) fn check(head: &Parts, guard: &ConnGuard) -> Result<(), Refusal> {
+    if head.headers.contains_key(header::TRANSFER_ENCODING) {
+        check_transfer_encoding(head, guard)?;
+    }
+    let mut hosts = head.headers.get_all(header::HOST).iter();
+    let host = match (hosts.next(), hosts.next(), head.version) {
+        (Some(host), None, _) => host,
+        // HTTP/2 has `:authority` in its place, which was read as part of the URI.
+        (None, _, Version::HTTP_2)
+            if head.uri.authority().is_some_and(|host| !host.as_str().contains('@')) =>
+        {
+            return Ok(());
+        }
+        (None, _, Version::HTTP_2) => {
+            return Err(Refusal::bad_request("neither :authority nor Host names a host: HTTP/2 needs one"));
+        }
+        (None, _, version) if version < Version::HTTP_11 => return Ok(()),
+        (None, _, _) => return Err(Refusal::bad_request("the Host header is missing: HTTP/1.1 needs one")),
+        (Some(_), Some(_), _) => return Err(Refusal::bad_request("there are two Host headers: send one")),
+    };
+    // Nearly every host is of this form, and then there is nothing to take apart.
+    let plain = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-');
+    let (name, port) =
+        host.as_bytes().split_at(host.as_bytes().iter().position(|byte| *byte == b':').unwrap_or(host.len()));
+    let plain = !name.is_empty() && name.iter().all(plain) && port.iter().skip(1).all(u8::is_ascii_digit);
+    if plain && head.uri.authority().is_none() {
+        return Ok(());
+    }
+    let host = Authority::try_from(host.as_bytes())
+        .ok()
+        .filter(|host| !host.as_str().contains('@'))
+        .ok_or_else(|| Refusal::bad_request("the Host header is no host name or address"))?;
+    match head.uri.authority() {
+        Some(authority) if *authority != host => {
+            Err(Refusal::bad_request("the Host header and the request's own URI name different hosts"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_transfer_encoding(head: &Parts, guard: &ConnGuard) -> Result<(), Refusal> {
+    if head.headers.contains_key(header::CONTENT_LENGTH) {
+        return Err(both_lengths());
+    }
+    // hyper drops a Content-Length beside a Transfer-Encoding, so only the raw head still has it.
+    guard.raw_head(|raw| {
+        let end = raw.windows(4).position(|end| end == b"\r\n\r\n");
+        let raw = end.map_or(&[][..], |end| &raw[..end]);
+        if names(raw).any(|name| name.eq_ignore_ascii_case(b"content-length")) {
+            return Err(both_lengths());
+        }
+        // Fewer lines than headers are only the end of a head, whose beginning came before its turn.
+        if names(raw).count() < head.headers.len() {
+            return Err(Refusal::bad_request(
+                "a chunked request was sent before the last answer was read: wait for it, or send Content-Length",
+            ));
+        }
+        Ok(())
+    })
+}
+
+fn both_lengths() -> Refusal {
+    Refusal::bad_request("there are both Content-Length and Transfer-Encoding: send one")
+}
+
+/// The names of the headers in a raw head.
+fn names(head: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let lines = head.split(|byte| *byte == b'\n').skip(1);
+    lines.filter_map(|line| line.split(|byte| *byte == b':').next()).map(<[u8]>::trim_ascii)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_names_of_a_raw_head_are_found_however_they_are_written() {
+        let head = b"POST /rpc HTTP/1.1\r\nHost: x\r\nCONTENT-length : 5\r\nX: content-length: 9";
+        let found: Vec<_> = names(head).map(|name| String::from_utf8_lossy(name).into_owned()).collect();
+        assert_eq!(found, ["Host", "CONTENT-length", "X"]);
+    }
+}

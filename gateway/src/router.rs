@@ -1,0 +1,367 @@
+//! One HTTP request, from its headers to its response: checked, charged, routed, answered, counted.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
+use hyper::body::{Body as _, Incoming};
+use lineside_wire::FaultCode;
+use tokio::time::Instant;
+use tracing::Instrument;
+
+use crate::{
+    Change,
+    answer::Answer,
+    auth::{Caller, Cost, Origin, Permission},
+    body::{self, InBody, OutBody},
+    codec,
+    conn_guard::{ConnGuard, framing},
+    errors::{Refusal, shown_name},
+    explain,
+    gateway::Gateway,
+    grpc, head,
+    health::{self, ProbeQuery},
+    infer,
+    jobs::{self, run::JobRun},
+    limit::Allowances,
+    metrics, ollama, openai, openapi, page, pages, predict,
+    recent::Record,
+    request_context::{RequestContext, RequestState},
+    request_log::Ended,
+    rest,
+    route::{Endpoint, NO_ROUTE, Operation, Route},
+    rpc,
+    services::Shard,
+    socket,
+    trace::RequestSpan,
+};
+
+/// A request while it is served. Dropped unfinished when its client hangs up.
+struct Exchange<'a> {
+    shard: &'a Arc<Shard>,
+    source: Source<'a>,
+    state: RequestState,
+    route: &'static str,
+    /// Whether it has a model run: then it can be among the last requests that are shown.
+    works: bool,
+    /// Its part of its caller's trace.
+    span: Option<RequestSpan>,
+    /// Whether the client wants to know how its answer came about.
+    explains: bool,
+    /// Whether refusals have the form that OpenAI's clients read.
+    as_openai: bool,
+    /// Whether a connection carries one request at a time: HTTP/2 has no header to close it by.
+    in_turn: bool,
+    finished: bool,
+}
+
+/// Where a request comes from.
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    Connection(&'a ConnGuard),
+    /// The store of jobs. The caller was authenticated and charged when it submitted the job.
+    Job {
+        caller: &'a Caller,
+        timeout: Duration,
+    },
+}
+
+impl Drop for Exchange<'_> {
+    fn drop(&mut self) {
+        if !self.finished {
+            self.shard.shared.metrics.answered(
+                self.route,
+                metrics::CLIENT_GONE,
+                self.state.arrived.elapsed(),
+            );
+        }
+    }
+}
+
+/// Answers one request. Dropping the future cancels what it asked of the cluster.
+pub(crate) async fn answer(
+    shard: &Arc<Shard>,
+    guard: &ConnGuard,
+    origin: &Origin,
+    request: Request<Incoming>,
+) -> Response<OutBody> {
+    guard.begin();
+    if grpc::is_grpc(request.headers()) {
+        // Over HTTP/1.1 it is refused, and its body left unread.
+        let closes = request.version() < Version::HTTP_2;
+        let response = grpc::answer(&shard.gateway, origin, request).await;
+        guard.end(closes);
+        return response;
+    }
+    exchange(shard, Source::Connection(guard), origin, request.map(InBody::Incoming)).await
+}
+
+/// Runs the stored request of a job through its route.
+pub(crate) async fn run_job(
+    shard: Arc<Shard>,
+    JobRun { caller, timeout, request }: JobRun,
+) -> Response<OutBody> {
+    let origin = Origin { address: caller.address, certificate: None };
+    Box::pin(exchange(&shard, Source::Job { caller: &caller, timeout }, &origin, request.map(InBody::Stored)))
+        .await
+}
+
+async fn exchange(
+    shard: &Arc<Shard>,
+    source: Source<'_>,
+    origin: &Origin,
+    request: Request<InBody>,
+) -> Response<OutBody> {
+    let (head, mut body) = request.into_parts();
+    let is_question = head.method.is_safe();
+    let path = head.uri.path().to_owned();
+    let mut exchange = Exchange::new(shard, source, &head, &body);
+    let span = tracing::debug_span!("request", id = ?exchange.state.id, path);
+    let outcome = match exchange.serve(head, &path, &mut body, origin).instrument(span).await {
+        // Work for a model that may still turn up is worth another try. Who asks what there is gets what is known.
+        Err(refusal) if !is_question => Err(refusal.known_so_far(&*shard.cluster)),
+        outcome => outcome,
+    };
+    if !exchange.state.body_read && !exchange.state.broken {
+        exchange.state.body_read = body::skim(&mut body).await;
+    }
+    exchange.count(&outcome);
+    exchange.finish(outcome)
+}
+
+impl<'a> Exchange<'a> {
+    fn new(shard: &'a Arc<Shard>, source: Source<'a>, head: &Parts, body: &InBody) -> Self {
+        Self {
+            shard,
+            source,
+            state: RequestState {
+                id: head::request_id(&head.headers),
+                arrived: Instant::now(),
+                model: OnceLock::new(),
+                left: Allowances::default(),
+                body_read: body.is_end_stream(),
+                broken: false,
+            },
+            route: NO_ROUTE,
+            works: false,
+            span: None,
+            explains: explain::is_asked(&head.headers, &head.uri),
+            as_openai: openai::is_ours(head.uri.path()),
+            in_turn: head.version < Version::HTTP_2,
+            finished: false,
+        }
+    }
+
+    async fn serve(
+        &mut self,
+        mut head: Parts,
+        path: &str,
+        body: &mut InBody,
+        origin: &Origin,
+    ) -> Result<Answer, Refusal> {
+        let shard = self.shard;
+        let Gateway { cluster, shared, .. } = &***shard;
+        if let Source::Connection(guard) = self.source {
+            framing::check(&head, guard).inspect_err(|_| self.state.broken = true)?;
+        }
+        let route = Route::find(&head.method, path)?;
+        let operation = route.operation;
+        self.route = operation.label;
+        self.works = operation.works;
+        if operation.works {
+            if let Some(model) = route.model() {
+                self.state.model = OnceLock::from(shown_name(model));
+            }
+            let mut traceparent = head::traceparent(&head.headers);
+            self.span = shared.trace_request(&mut traceparent);
+            if self.span.is_some() {
+                head::set_traceparent(&mut head.headers, traceparent);
+            }
+        }
+        if operation.is_free {
+            return Ok(free(shard, operation, &head, &self.state.id));
+        }
+        if operation.verb.acts() {
+            pages::check(&head, &shared.config().allowed_origins)?;
+        }
+        let (caller, job_timeout) = match self.source {
+            Source::Job { caller, timeout } => (caller.clone(), Some(timeout)),
+            Source::Connection(_) if operation.is_public => (shared.anybody(origin, &head.headers), None),
+            Source::Connection(_) => (shared.caller(origin, &head.headers)?, None),
+        };
+        // Whoever only looks at a model takes nothing from those who run it.
+        let model = route.model().filter(|_| operation.permission == Some(Permission::Infer));
+        shared.charge(&**cluster, &caller, Cost { model, ..Cost::ONE }, &mut self.state.left)?;
+        if let Some(permission) = operation.permission.filter(|_| !operation.checks_itself) {
+            shared.may(&caller, permission, route.model())?;
+        }
+        let accepts = shared.config().compression.then(|| codec::accepted(&head.headers));
+        let mut ctx = RequestContext {
+            timeout: head::timeout(&head.headers, shared.config().deadline_max)?,
+            gateway: &shard.gateway,
+            state: &mut self.state,
+            head,
+            body,
+            origin,
+            caller: &caller,
+            job_timeout,
+            is_model_paid: model.is_some(),
+        };
+        let answer = match jobs::later(&ctx, shard.services.jobs(), operation) {
+            Some(later) => Box::pin(later.hand_in(&mut ctx, route.target.as_ref())).await?,
+            None => handle(shard, ctx, route).await?,
+        };
+        Ok(match accepts {
+            Some(accepts) => codec::pack(answer, accepts, &shared.bodies),
+            None => answer,
+        })
+    }
+
+    /// Counts an inference for its model, and adds it to the last requests.
+    fn count(&self, outcome: &Result<Answer, Refusal>) {
+        // By JSON-RPC come calls, too, for which nobody works.
+        if !self.works || outcome.as_ref().is_ok_and(|answer| answer.node.is_none()) {
+            return;
+        }
+        let Gateway { cluster, shared, .. } = &***self.shard;
+        if let Some(model) = self.state.model.get() {
+            let status = outcome.as_ref().map_or_else(|refusal| refusal.status, |answer| answer.status);
+            let exists = || cluster.models().iter().any(|known| known.name.as_str() == model);
+            shared.metrics.responded(model, self.route, status.as_u16(), exists);
+        }
+        shared.note(outcome.is_ok(), self.span.as_ref(), || self.record(outcome));
+    }
+
+    /// What became of it, for those who look for it later.
+    fn record(&self, outcome: &Result<Answer, Refusal>) -> Record {
+        let flight = outcome.as_ref().map_or_else(Refusal::flight, |answer| answer.flight);
+        let ended = outcome.as_ref().map_or_else(Ended::from, |answer| Ended::well(answer.status));
+        let id = self.state.id.to_str().unwrap_or_default().to_owned();
+        let model = self.state.model.get().cloned();
+        Record::new(&self.shard.shared, (id, self.route, self.state.arrived), model, flight, &ended)
+    }
+
+    /// Writes the head of the answer, and counts it.
+    fn finish(mut self, outcome: Result<Answer, Refusal>) -> Response<OutBody> {
+        self.finished = true;
+        let (flight, mut response) = match outcome {
+            Ok(answer) => (answer.flight, answer.into_response()),
+            Err(refusal) => (refusal.flight(), self.refused(refusal)),
+        };
+        let status = response.status();
+        let headers = response.headers_mut();
+        self.limits(headers);
+        let closes = self.state.broken || !self.state.body_read;
+        if closes && self.in_turn {
+            headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        if self.explains {
+            explain::write(
+                headers,
+                self.state.id.to_str().unwrap_or_default(),
+                flight,
+                self.state.arrived.elapsed(),
+            );
+        }
+        headers.insert(head::REQUEST_ID, std::mem::replace(&mut self.state.id, HeaderValue::from_static("")));
+        if let Source::Connection(guard) = self.source {
+            guard.end(closes);
+        }
+        self.shard.shared.metrics.answered(self.route, status.as_u16(), self.state.arrived.elapsed());
+        response
+    }
+
+    fn refused(&self, refusal: Refusal) -> Response<OutBody> {
+        let request_id = self.state.id.to_str().unwrap_or_default();
+        let route = self.route;
+        let code = refusal.name();
+        let reason = refusal.message();
+        // What the client did wrong is its own affair; a defect of ours is somebody's work.
+        if refusal.name() == FaultCode::Internal.name() {
+            tracing::error!(request_id, route, code, reason, "internal error");
+        } else {
+            tracing::debug!(request_id, route, code, reason, "a request was refused");
+        }
+        if self.as_openai {
+            let body = openai::error_body(&refusal);
+            return refusal.with_body(body);
+        }
+        refusal.into_response(request_id)
+    }
+
+    fn limits(&self, headers: &mut HeaderMap) {
+        self.state.left.write(headers, self.shard.shared.config().x_ratelimit);
+    }
+}
+
+async fn handle(
+    shard: &Arc<Shard>,
+    mut ctx: RequestContext<'_>,
+    Route { operation, target }: Route<'_>,
+) -> Result<Answer, Refusal> {
+    let names_model = target.is_some();
+    let target = &target.unwrap_or_default();
+    match operation.endpoint {
+        Endpoint::Infer => infer::answer(ctx, target).await,
+        Endpoint::Rpc => rpc::answer(shard, &mut ctx).await,
+        Endpoint::RpcSocket => socket::upgrade(shard, ctx),
+        Endpoint::ServerMetadata => Ok(rest::server()),
+        Endpoint::Models => Ok(rest::models(&ctx)),
+        Endpoint::ModelMetadata => rest::model(&ctx, target).await,
+        Endpoint::ModelReady => rest::model_ready(&ctx, target),
+        Endpoint::ModelConfig => rest::model_config(&ctx, target).await,
+        Endpoint::Statistics => rest::statistics(&ctx, names_model.then_some(target)).await,
+        Endpoint::Predict => predict::answer(&mut ctx, target).await,
+        Endpoint::Generate => infer::generate(&mut ctx, target, false).await,
+        Endpoint::GenerateStream => infer::generate(&mut ctx, target, true).await,
+        Endpoint::RepositoryIndex => rest::repository_index(&mut ctx).await,
+        Endpoint::RepositoryLoad => rest::repository_change(&mut ctx, Change::Load, &target.model).await,
+        Endpoint::RepositoryUnload => rest::repository_change(&mut ctx, Change::Unload, &target.model).await,
+        Endpoint::RepositoryPush => Box::pin(rest::repository_push(&mut ctx, target)).await,
+        Endpoint::Logging => rest::logging(&mut ctx).await,
+        Endpoint::SharedMemory(action) => rest::shared_memory(&mut ctx, action).await,
+        Endpoint::OpenAiModels => openai::models(&ctx),
+        Endpoint::OpenAiModel => openai::model(&ctx, &target.model),
+        Endpoint::Embeddings => openai::embeddings(&mut ctx).await,
+        Endpoint::ChatCompletions => openai::chat(&mut ctx).await,
+        Endpoint::Completions => openai::complete(&mut ctx).await,
+        Endpoint::Ollama(action) => Box::pin(ollama::answer(&mut ctx, action)).await,
+        Endpoint::Jobs(action) => {
+            let service = shard.job_service(ctx.caller);
+            Box::pin(jobs::answer(&mut ctx, service, action, names_model.then_some(target))).await
+        }
+        Endpoint::OpenApi => Ok(openapi::document()),
+        Endpoint::Docs => Ok(openapi::page()),
+        Endpoint::Page => page::file(&ctx.head),
+        Endpoint::Live | Endpoint::Ready | Endpoint::Health | Endpoint::Metrics => {
+            Ok(free(shard, operation, &ctx.head, &ctx.state.id))
+        }
+    }
+}
+
+/// Answers what no limit holds back.
+fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) -> Answer {
+    let query = head.uri.query();
+    match operation.endpoint {
+        Endpoint::Metrics => {
+            let members = shard.cluster.members();
+            let diagnostics = shard.cluster.diagnostics(members.clone(), shard.shared.now_ms() / 1000);
+            let models = shard.cluster.models();
+            let web = shard.shared.tls.as_ref().map(|tls| tls.left(shard.shared.clock.now()));
+            let tries = (shard.cluster.tries(), shard.cluster.panic());
+            let own = (shard.cluster.membership(), shard.cluster.trust());
+            let jobs = shard.services.jobs().map(|jobs| (jobs.brokers(), jobs.engine())).unwrap_or_default();
+            let text = shard.shared.metrics.text((members, diagnostics), &models, tries, own, web, jobs);
+            if metrics::wants_plain(&head.headers) {
+                Answer::text(StatusCode::OK, metrics::PLAIN, metrics::plain(&text))
+            } else {
+                Answer::text(StatusCode::OK, metrics::CONTENT_TYPE, text)
+            }
+        }
+        Endpoint::Health => health::health(&shard.shared.checks(&*shard.cluster), id),
+        Endpoint::Ready => health::ready(&shard.shared.checks(&*shard.cluster), &ProbeQuery::of(query), id),
+        _ => health::live(&ProbeQuery::of(query)),
+    }
+}
