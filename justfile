@@ -125,6 +125,6 @@ ladder *args="":
     cargo build --profile dist -p lineside
     target/dist/lineside bench ladder {{args}}
 
-# Makes the gRPC code, which is committed, out of gateway/proto/open_inference.proto.
+# Makes the gRPC code, which is committed, out of gateway/grpc/proto/open_inference.proto.
 grpc-code:
-    cargo run --manifest-path gateway/proto/generate/Cargo.toml --target-dir target/grpc-code
+    cargo run --manifest-path gateway/grpc/proto/generate/Cargo.toml --target-dir target/grpc-code

@@ -4,6 +4,8 @@ mod connection;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use lineside_gateway_core::{errors::Rejection, limit::FORGET_EVERY};
+use lineside_gateway_rpc::services::Shard;
 use lineside_wire::{Fault, FaultCode};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -14,7 +16,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use self::connection::{AcceptedConn, Serves};
-use crate::{conn_guard::plain_response, errors::Refusal, limit::FORGET_EVERY, services::Shard};
+use crate::conn_guard::plain_response;
 
 /// Connections beyond the limit that are told so, at one time; further ones are closed without a word.
 const TURNED_AWAY_MAX: usize = 64;
@@ -30,7 +32,7 @@ enum Event {
     /// A client connected, or the system says why none can.
     Accepted(io::Result<(TcpStream, SocketAddr)>, Serves),
     /// A connection is over.
-    Ended(Result<(), tokio::task::JoinError>),
+    RequestOutcome(Result<(), tokio::task::JoinError>),
     /// Clients that were quiet can be forgotten.
     Forget,
     /// The order to leave came, and the notice of it is over.
@@ -60,8 +62,8 @@ pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool
         let event = tokio::select! {
             accepted = listeners.http.accept() => Event::Accepted(accepted, Serves::All),
             accepted = accept(listeners.grpc.as_ref()) => Event::Accepted(accepted, only_grpc),
-            Some(ended) = connections.join_next() => Event::Ended(ended),
-            Some(ended) = turned_away.join_next() => Event::Ended(ended),
+            Some(ended) = connections.join_next() => Event::RequestOutcome(ended),
+            Some(ended) = turned_away.join_next() => Event::RequestOutcome(ended),
             _ = forget.tick(), if forgets => Event::Forget,
             () = &mut left => Event::Leave,
         };
@@ -84,7 +86,7 @@ pub(crate) async fn serve(listeners: Listeners, shard: Arc<Shard>, forgets: bool
                 tracing::warn!(%error, "no connection could be accepted");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
-            Event::Ended(ended) => report(ended),
+            Event::RequestOutcome(ended) => report(ended),
             Event::Forget => shard.shared.forget_idle(),
             Event::Leave => break,
         }
@@ -129,15 +131,15 @@ async fn accept(listener: Option<&TcpListener>) -> io::Result<(TcpStream, Socket
     }
 }
 
-fn too_many(why: &'static str) -> Refusal {
+fn too_many(why: &'static str) -> Rejection {
     let text = format!("{why}; try again shortly");
     Fault::new(FaultCode::Busy, text).retry_after_ms(1_000).into()
 }
 
 /// Tells a client why it is not served, before it has said what it wants.
-async fn turn_away(mut stream: TcpStream, refusal: &Refusal) {
+async fn turn_away(mut stream: TcpStream, rejection: &Rejection) {
     let told = async {
-        stream.write_all(&plain_response(refusal)).await?;
+        stream.write_all(&plain_response(rejection)).await?;
         stream.shutdown().await?;
         // Closing while bytes wait to be read would take the answer away from the client.
         let mut waste = [0; 1024];

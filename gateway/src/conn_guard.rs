@@ -22,21 +22,18 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use hyper::body::{Body, Frame, SizeHint};
+use lineside_gateway_core::{
+    body::{BodyError, OutBody},
+    config::GatewayConfig,
+    shared::Connection,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Instant, Sleep},
 };
 
 use self::words::own_words;
-pub(crate) use self::{
-    socket::{Encrypted, Socket},
-    words::plain_response,
-};
-use crate::{
-    GatewayConfig,
-    body::{BodyError, OutBody},
-    shared::Connection,
-};
+pub(crate) use self::{socket::Socket, words::plain_response};
 
 /// Longest head of a request, in bytes: four times what browsers send with many cookies.
 pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;

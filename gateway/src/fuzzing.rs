@@ -10,18 +10,16 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use lineside_wire::{BATCH_ENTRIES_MAX, ChangeParams, Fault, FaultCode, ModelParams, StatisticsParams};
-use serde_json::value::RawValue;
-
-use crate::{
+use lineside_gateway_rpc::{
     jsonrpc::{Call, Document, Outcome},
-    rpc::{
-        ById, Invite, OfMember, Params,
+    methods::{
+        ById, Invite, OfMember, Params, generation,
         json::{self, Json},
         table::{self, Method, Wire},
-        texts,
     },
 };
+use lineside_wire::{BATCH_ENTRIES_MAX, ChangeParams, Fault, FaultCode, ModelParams, StatisticsParams};
+use serde_json::value::RawValue;
 
 pub use oip::{oip, parse_fp32};
 
@@ -68,7 +66,7 @@ fn dispatched(call: &Call<'_>) -> Outcome {
     let params = Json(call.params);
     match row.method {
         Method::Infer => drop(json::inference(call.params)?),
-        Method::GenerateText => drop(texts::text(call.params)?.2.prompt()?),
+        Method::GenerateText => drop(generation::text(call.params)?.2.prompt()?),
         Method::ModelsGet => drop(params.read::<ModelParams>()?),
         Method::ModelsLoad | Method::ModelsUnload => drop(params.read::<ChangeParams>()?),
         Method::ModelsStatistics => drop(params.read::<StatisticsParams>()?),

@@ -7,35 +7,38 @@ use std::{
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
 use hyper::body::{Body as _, Incoming};
+use lineside_gateway_api::{infer, ollama, openai, predict, rest};
+use lineside_gateway_core::{
+    auth::{Caller, Cost, Origin, Permission},
+    body::{self, InBody, OutBody},
+    cluster::Change,
+    codec,
+    errors::{Rejection, shown_name},
+    explain,
+    gateway::Gateway,
+    headers,
+    health::{self, ProbeQuery},
+    limit::Allowances,
+    metrics,
+    recent::Record,
+    request_context::{RequestContext, RequestState},
+    request_log::RequestOutcome,
+    response::HttpResponse,
+    route::{Endpoint, NO_ROUTE, Operation, Route},
+    trace::RequestSpan,
+};
+use lineside_gateway_grpc as grpc;
+use lineside_gateway_jobs as jobs;
+use lineside_gateway_jobs::run::JobRun;
+use lineside_gateway_rpc::{methods, services::Shard, socket};
 use lineside_wire::FaultCode;
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use crate::web_ui;
 use crate::{
-    Change,
-    answer::Answer,
-    auth::{Caller, Cost, Origin, Permission},
-    body::{self, InBody, OutBody},
-    codec,
     conn_guard::{ConnGuard, framing},
-    errors::{Refusal, shown_name},
-    explain,
-    gateway::Gateway,
-    grpc, head,
-    health::{self, ProbeQuery},
-    infer,
-    jobs::{self, run::JobRun},
-    limit::Allowances,
-    metrics, ollama, openai, openapi, page, pages, predict,
-    recent::Record,
-    request_context::{RequestContext, RequestState},
-    request_log::Ended,
-    rest,
-    route::{Endpoint, NO_ROUTE, Operation, Route},
-    rpc,
-    services::Shard,
-    socket,
-    trace::RequestSpan,
+    openapi, origin,
 };
 
 /// A request while it is served. Dropped unfinished when its client hangs up.
@@ -121,7 +124,7 @@ async fn exchange(
     let span = tracing::debug_span!("request", id = ?exchange.state.id, path);
     let outcome = match exchange.serve(head, &path, &mut body, origin).instrument(span).await {
         // Work for a model that may still turn up is worth another try. Who asks what there is gets what is known.
-        Err(refusal) if !is_question => Err(refusal.known_so_far(&*shard.cluster)),
+        Err(rejection) if !is_question => Err(rejection.known_so_far(&*shard.cluster)),
         outcome => outcome,
     };
     if !exchange.state.body_read && !exchange.state.broken {
@@ -137,7 +140,7 @@ impl<'a> Exchange<'a> {
             shard,
             source,
             state: RequestState {
-                id: head::request_id(&head.headers),
+                id: headers::request_id(&head.headers),
                 arrived: Instant::now(),
                 model: OnceLock::new(),
                 left: Allowances::default(),
@@ -160,7 +163,7 @@ impl<'a> Exchange<'a> {
         path: &str,
         body: &mut InBody,
         origin: &Origin,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<HttpResponse, Rejection> {
         let shard = self.shard;
         let Gateway { cluster, shared, .. } = &***shard;
         if let Source::Connection(guard) = self.source {
@@ -174,17 +177,17 @@ impl<'a> Exchange<'a> {
             if let Some(model) = route.model() {
                 self.state.model = OnceLock::from(shown_name(model));
             }
-            let mut traceparent = head::traceparent(&head.headers);
+            let mut traceparent = headers::traceparent(&head.headers);
             self.span = shared.trace_request(&mut traceparent);
             if self.span.is_some() {
-                head::set_traceparent(&mut head.headers, traceparent);
+                headers::set_traceparent(&mut head.headers, traceparent);
             }
         }
         if operation.is_free {
             return Ok(free(shard, operation, &head, &self.state.id));
         }
         if operation.verb.acts() {
-            pages::check(&head, &shared.config().allowed_origins)?;
+            origin::check(&head, &shared.config().allowed_origins)?;
         }
         let (caller, job_timeout) = match self.source {
             Source::Job { caller, timeout } => (caller.clone(), Some(timeout)),
@@ -199,7 +202,7 @@ impl<'a> Exchange<'a> {
         }
         let accepts = shared.config().compression.then(|| codec::accepted(&head.headers));
         let mut ctx = RequestContext {
-            timeout: head::timeout(&head.headers, shared.config().deadline_max)?,
+            timeout: headers::timeout(&head.headers, shared.config().deadline_max)?,
             gateway: &shard.gateway,
             state: &mut self.state,
             head,
@@ -210,7 +213,7 @@ impl<'a> Exchange<'a> {
             is_model_paid: model.is_some(),
         };
         let answer = match jobs::later(&ctx, shard.services.jobs(), operation) {
-            Some(later) => Box::pin(later.hand_in(&mut ctx, route.target.as_ref())).await?,
+            Some(later) => Box::pin(later.submit(&mut ctx, route.target.as_ref())).await?,
             None => handle(shard, ctx, route).await?,
         };
         Ok(match accepts {
@@ -220,14 +223,14 @@ impl<'a> Exchange<'a> {
     }
 
     /// Counts an inference for its model, and adds it to the last requests.
-    fn count(&self, outcome: &Result<Answer, Refusal>) {
+    fn count(&self, outcome: &Result<HttpResponse, Rejection>) {
         // By JSON-RPC come calls, too, for which nobody works.
         if !self.works || outcome.as_ref().is_ok_and(|answer| answer.node.is_none()) {
             return;
         }
         let Gateway { cluster, shared, .. } = &***self.shard;
         if let Some(model) = self.state.model.get() {
-            let status = outcome.as_ref().map_or_else(|refusal| refusal.status, |answer| answer.status);
+            let status = outcome.as_ref().map_or_else(|rejection| rejection.status, |answer| answer.status);
             let exists = || cluster.models().iter().any(|known| known.name.as_str() == model);
             shared.metrics.responded(model, self.route, status.as_u16(), exists);
         }
@@ -235,20 +238,21 @@ impl<'a> Exchange<'a> {
     }
 
     /// What became of it, for those who look for it later.
-    fn record(&self, outcome: &Result<Answer, Refusal>) -> Record {
-        let flight = outcome.as_ref().map_or_else(Refusal::flight, |answer| answer.flight);
-        let ended = outcome.as_ref().map_or_else(Ended::from, |answer| Ended::well(answer.status));
+    fn record(&self, outcome: &Result<HttpResponse, Rejection>) -> Record {
+        let flight = outcome.as_ref().map_or_else(Rejection::flight, |answer| answer.flight);
+        let ended =
+            outcome.as_ref().map_or_else(RequestOutcome::from, |answer| RequestOutcome::well(answer.status));
         let id = self.state.id.to_str().unwrap_or_default().to_owned();
         let model = self.state.model.get().cloned();
         Record::new(&self.shard.shared, (id, self.route, self.state.arrived), model, flight, &ended)
     }
 
     /// Writes the head of the answer, and counts it.
-    fn finish(mut self, outcome: Result<Answer, Refusal>) -> Response<OutBody> {
+    fn finish(mut self, outcome: Result<HttpResponse, Rejection>) -> Response<OutBody> {
         self.finished = true;
         let (flight, mut response) = match outcome {
             Ok(answer) => (answer.flight, answer.into_response()),
-            Err(refusal) => (refusal.flight(), self.refused(refusal)),
+            Err(rejection) => (rejection.flight(), self.refused(rejection)),
         };
         let status = response.status();
         let headers = response.headers_mut();
@@ -265,7 +269,8 @@ impl<'a> Exchange<'a> {
                 self.state.arrived.elapsed(),
             );
         }
-        headers.insert(head::REQUEST_ID, std::mem::replace(&mut self.state.id, HeaderValue::from_static("")));
+        headers
+            .insert(headers::REQUEST_ID, std::mem::replace(&mut self.state.id, HeaderValue::from_static("")));
         if let Source::Connection(guard) = self.source {
             guard.end(closes);
         }
@@ -273,22 +278,22 @@ impl<'a> Exchange<'a> {
         response
     }
 
-    fn refused(&self, refusal: Refusal) -> Response<OutBody> {
+    fn refused(&self, rejection: Rejection) -> Response<OutBody> {
         let request_id = self.state.id.to_str().unwrap_or_default();
         let route = self.route;
-        let code = refusal.name();
-        let reason = refusal.message();
+        let code = rejection.name();
+        let reason = rejection.message();
         // What the client did wrong is its own affair; a defect of ours is somebody's work.
-        if refusal.name() == FaultCode::Internal.name() {
+        if rejection.name() == FaultCode::Internal.name() {
             tracing::error!(request_id, route, code, reason, "internal error");
         } else {
             tracing::debug!(request_id, route, code, reason, "a request was refused");
         }
         if self.as_openai {
-            let body = openai::error_body(&refusal);
-            return refusal.with_body(body);
+            let body = openai::error_body(&rejection);
+            return rejection.with_body(body);
         }
-        refusal.into_response(request_id)
+        rejection.into_response(request_id)
     }
 
     fn limits(&self, headers: &mut HeaderMap) {
@@ -300,12 +305,12 @@ async fn handle(
     shard: &Arc<Shard>,
     mut ctx: RequestContext<'_>,
     Route { operation, target }: Route<'_>,
-) -> Result<Answer, Refusal> {
+) -> Result<HttpResponse, Rejection> {
     let names_model = target.is_some();
     let target = &target.unwrap_or_default();
     match operation.endpoint {
         Endpoint::Infer => infer::answer(ctx, target).await,
-        Endpoint::Rpc => rpc::answer(shard, &mut ctx).await,
+        Endpoint::Rpc => methods::answer(shard, &mut ctx).await,
         Endpoint::RpcSocket => socket::upgrade(shard, ctx),
         Endpoint::ServerMetadata => Ok(rest::server()),
         Endpoint::Models => Ok(rest::models(&ctx)),
@@ -334,7 +339,7 @@ async fn handle(
         }
         Endpoint::OpenApi => Ok(openapi::document()),
         Endpoint::Docs => Ok(openapi::page()),
-        Endpoint::Page => page::file(&ctx.head),
+        Endpoint::Page => web_ui::file(&ctx.head),
         Endpoint::Live | Endpoint::Ready | Endpoint::Health | Endpoint::Metrics => {
             Ok(free(shard, operation, &ctx.head, &ctx.state.id))
         }
@@ -342,7 +347,7 @@ async fn handle(
 }
 
 /// Answers what no limit holds back.
-fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) -> Answer {
+fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) -> HttpResponse {
     let query = head.uri.query();
     match operation.endpoint {
         Endpoint::Metrics => {
@@ -352,12 +357,12 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
             let web = shard.shared.tls.as_ref().map(|tls| tls.left(shard.shared.clock.now()));
             let tries = (shard.cluster.tries(), shard.cluster.panic());
             let own = (shard.cluster.membership(), shard.cluster.trust());
-            let jobs = shard.services.jobs().map(|jobs| (jobs.brokers(), jobs.engine())).unwrap_or_default();
+            let jobs = shard.services.jobs().map(|jobs| jobs.metrics()).unwrap_or_default();
             let text = shard.shared.metrics.text((members, diagnostics), &models, tries, own, web, jobs);
             if metrics::wants_plain(&head.headers) {
-                Answer::text(StatusCode::OK, metrics::PLAIN, metrics::plain(&text))
+                HttpResponse::text(StatusCode::OK, metrics::PLAIN, metrics::plain(&text))
             } else {
-                Answer::text(StatusCode::OK, metrics::CONTENT_TYPE, text)
+                HttpResponse::text(StatusCode::OK, metrics::CONTENT_TYPE, text)
             }
         }
         Endpoint::Health => health::health(&shard.shared.checks(&*shard.cluster), id),

@@ -9,16 +9,18 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, StreamExt, stream::FuturesUnordered};
+use lineside_gateway_core::{cluster::Cluster, config::GatewayConfig, shared::Shared, trace};
+use lineside_gateway_jobs as jobs;
+use lineside_gateway_jobs::Jobs;
+use lineside_gateway_rpc::{
+    feed,
+    services::{Services, Shard},
+};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    Cluster, GatewayConfig, Jobs, accept, jobs, page, router,
-    services::{Services, Shard},
-    shared::Shared,
-    trace,
-};
+use crate::{accept, router};
 
 /// Connections that may wait to be accepted: a burst of a whole line's machines after a power cut.
 const BACKLOG: i32 = 1024;
@@ -93,7 +95,7 @@ impl GatewayServer {
     }
 
     /// The same with limits and counters that something else already uses, such as a
-    /// [`GatewayRpc`](crate::GatewayRpc).
+    /// [`GatewayRpc`](lineside_gateway_rpc::quic::GatewayRpc).
     ///
     /// # Errors
     /// As [`GatewayServer::bind`].
@@ -224,7 +226,7 @@ fn run_shard(
         let shard = Shard::new(cluster, services, leaving);
         tokio::select! {
             () = accept::serve(listeners, Arc::clone(&shard), is_first) => {}
-            () = page::feed::run(&shard), if is_first => {}
+            () = feed::run(&shard), if is_first => {}
             () = trace::otlp::run(&shard), if is_first => {}
         }
         Ok(())

@@ -37,7 +37,7 @@ async function open(address, options = {}) {
       const response = await route.fetch().catch(() => null);
       if (!response) return route.abort();
       const name = new URL(route.request().url()).pathname.split("/").at(-1);
-      await route.fulfill({ response, body: readFileSync(join(ROOT, "gateway/page", name)) });
+      await route.fulfill({ response, body: readFileSync(join(ROOT, "gateway/web", name)) });
     });
   }
   const page = await context.newPage();

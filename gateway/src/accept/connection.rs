@@ -15,24 +15,21 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use lineside_gateway_core::{
+    auth::Origin, body::OutBody, errors::Rejection, headers::request_id, shared::Connection, tls,
+};
+use lineside_gateway_grpc as grpc;
+use lineside_gateway_rpc::services::Shard;
 use tokio::{net::TcpStream, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::turn_away;
 use crate::{
-    auth::Origin,
-    body::OutBody,
     conn_guard::{
         ConnGuard, HEAD_BYTES_MAX, Patience, Protocol, SILENT_AT_CLOSE, Socket, WatchedStream,
         streams::{Sliced, Streams},
     },
-    errors::Refusal,
-    grpc,
-    head::request_id,
     router,
-    services::Shard,
-    shared::Connection,
-    tls,
 };
 
 /// Most headers of a request: twice what browsers send.
@@ -170,7 +167,7 @@ pub(super) async fn serve(accepted: AcceptedConn) {
         }
         (Some(_), _) if tls_only => {
             let text = "this gateway takes only HTTPS: write https:// in the place of http://";
-            turn_away(accepted.stream, &Refusal::bad_request(text)).await;
+            turn_away(accepted.stream, &Rejection::bad_request(text)).await;
         }
         (Some(Opening::Http1), _) => {
             let (conn, stream) = HttpConn::of(accepted, patience, plain);
@@ -337,8 +334,8 @@ async fn answer(
 fn elsewhere(guard: &ConnGuard, http: u16, request: Request<Incoming>) -> Response<OutBody> {
     guard.begin();
     let text = format!("only gRPC is served at this port (grpc_listen): HTTP is served at port {http}");
-    let refusal = Refusal::new(StatusCode::NOT_FOUND, "NOT_FOUND", text);
-    let response = refusal.into_last_response(request_id(request.headers()));
+    let rejection = Rejection::new(StatusCode::NOT_FOUND, "NOT_FOUND", text);
+    let response = rejection.into_last_response(request_id(request.headers()));
     guard.end(true);
     response
 }

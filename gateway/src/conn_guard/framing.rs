@@ -1,15 +1,15 @@
 //! Rejects requests whose framing or host is ambiguous. Pure.
 
 use http::{Version, header, request::Parts, uri::Authority};
+use lineside_gateway_core::errors::Rejection;
 
 use super::ConnGuard;
-use crate::errors::Refusal;
 
 /// Checks what the parser lets through although it can be read in two ways, by us and by a proxy before us.
 ///
 /// # Errors
 /// The connection must close: nobody knows where the next request begins.
-pub(crate) fn check(head: &Parts, guard: &ConnGuard) -> Result<(), Refusal> {
+pub(crate) fn check(head: &Parts, guard: &ConnGuard) -> Result<(), Rejection> {
     if head.headers.contains_key(header::TRANSFER_ENCODING) {
         check_transfer_encoding(head, guard)?;
     }
@@ -23,11 +23,11 @@ pub(crate) fn check(head: &Parts, guard: &ConnGuard) -> Result<(), Refusal> {
             return Ok(());
         }
         (None, _, Version::HTTP_2) => {
-            return Err(Refusal::bad_request("neither :authority nor Host names a host: HTTP/2 needs one"));
+            return Err(Rejection::bad_request("neither :authority nor Host names a host: HTTP/2 needs one"));
         }
         (None, _, version) if version < Version::HTTP_11 => return Ok(()),
-        (None, _, _) => return Err(Refusal::bad_request("the Host header is missing: HTTP/1.1 needs one")),
-        (Some(_), Some(_), _) => return Err(Refusal::bad_request("there are two Host headers: send one")),
+        (None, _, _) => return Err(Rejection::bad_request("the Host header is missing: HTTP/1.1 needs one")),
+        (Some(_), Some(_), _) => return Err(Rejection::bad_request("there are two Host headers: send one")),
     };
     // Nearly every host is of this form, and then there is nothing to take apart.
     let plain = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-');
@@ -40,16 +40,16 @@ pub(crate) fn check(head: &Parts, guard: &ConnGuard) -> Result<(), Refusal> {
     let host = Authority::try_from(host.as_bytes())
         .ok()
         .filter(|host| !host.as_str().contains('@'))
-        .ok_or_else(|| Refusal::bad_request("the Host header is no host name or address"))?;
+        .ok_or_else(|| Rejection::bad_request("the Host header is no host name or address"))?;
     match head.uri.authority() {
         Some(authority) if *authority != host => {
-            Err(Refusal::bad_request("the Host header and the request's own URI name different hosts"))
+            Err(Rejection::bad_request("the Host header and the request's own URI name different hosts"))
         }
         _ => Ok(()),
     }
 }
 
-fn check_transfer_encoding(head: &Parts, guard: &ConnGuard) -> Result<(), Refusal> {
+fn check_transfer_encoding(head: &Parts, guard: &ConnGuard) -> Result<(), Rejection> {
     if head.headers.contains_key(header::CONTENT_LENGTH) {
         return Err(both_lengths());
     }
@@ -62,7 +62,7 @@ fn check_transfer_encoding(head: &Parts, guard: &ConnGuard) -> Result<(), Refusa
         }
         // Fewer lines than headers are only the end of a head, whose beginning came before its turn.
         if names(raw).count() < head.headers.len() {
-            return Err(Refusal::bad_request(
+            return Err(Rejection::bad_request(
                 "a chunked request was sent before the last answer was read: wait for it, or send Content-Length",
             ));
         }
@@ -70,8 +70,8 @@ fn check_transfer_encoding(head: &Parts, guard: &ConnGuard) -> Result<(), Refusa
     })
 }
 
-fn both_lengths() -> Refusal {
-    Refusal::bad_request("there are both Content-Length and Transfer-Encoding: send one")
+fn both_lengths() -> Rejection {
+    Rejection::bad_request("there are both Content-Length and Transfer-Encoding: send one")
 }
 
 /// The names of the headers in a raw head.

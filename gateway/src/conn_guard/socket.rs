@@ -6,13 +6,11 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use lineside_gateway_core::tls::Encrypted;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
 };
-use tokio_rustls::server::TlsStream;
-
-use crate::tls::Shown;
 
 /// What a client's bytes come and go through.
 pub(crate) enum Socket {
@@ -20,26 +18,6 @@ pub(crate) enum Socket {
     Plain(TcpStream),
     /// Encrypted. Boxed: most connections on a line are plain, and none should pay for the size of this one.
     Tls(Box<Encrypted>),
-}
-
-/// A TLS connection, and the certificate that its client showed.
-pub(crate) struct Encrypted {
-    pub(crate) stream: TlsStream<TcpStream>,
-    pub(crate) shown: Option<Shown>,
-}
-
-impl Encrypted {
-    /// Whether the client may still be here: what a certificate is worth can change while its connection stands.
-    fn check(&mut self) -> io::Result<()> {
-        if self.shown.as_mut().is_none_or(Shown::stands) {
-            Ok(())
-        } else {
-            Err(io::Error::new(
-                io::ErrorKind::PermissionDenied,
-                "the client's certificate is no longer trusted",
-            ))
-        }
-    }
 }
 
 impl AsyncRead for Socket {

@@ -16,10 +16,9 @@ use hyper::{
     body::{Body, Frame, SizeHint},
     rt::Executor,
 };
+use lineside_gateway_core::body::{BodyError, OutBody};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-
-use crate::body::{BodyError, OutBody};
 
 /// Longest slice of an answer, in bytes: what a client must take within its time for an answer. A tensor of 600 KB is
 /// ten slices.
@@ -291,7 +290,7 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     use super::*;
-    use crate::body::Pieces;
+    use lineside_gateway_core::body::Pieces;
 
     const MAX: Duration = Duration::from_secs(30);
 

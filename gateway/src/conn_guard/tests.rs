@@ -1,12 +1,12 @@
 use std::net::Ipv4Addr;
 
+use lineside_gateway_core::shared::Shared;
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
 };
 
 use super::*;
-use crate::shared::Shared;
 
 /// What is read at a time.
 const READ_BYTES: usize = 16 << 10;

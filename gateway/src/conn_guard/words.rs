@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-
-use crate::{errors::Refusal, head::new_request_id};
+use lineside_gateway_core::{errors::Rejection, headers::new_request_id};
 
 /// The answer in the place of hyper's empty one; `None` when `written` is nothing of that kind.
 pub(super) fn own_words(written: &[u8]) -> Option<Bytes> {
@@ -24,17 +23,17 @@ pub(super) fn own_words(written: &[u8]) -> Option<Bytes> {
         ),
         _ => return None,
     };
-    Some(plain_response(&Refusal::new(status, "INVALID_REQUEST", text)))
+    Some(plain_response(&Rejection::new(status, "INVALID_REQUEST", text)))
 }
 
 /// A whole response that closes its connection, for when there is no HTTP machinery to write it.
-pub(crate) fn plain_response(refusal: &Refusal) -> Bytes {
+pub(crate) fn plain_response(rejection: &Rejection) -> Bytes {
     let id = new_request_id();
     let id = id.to_str().unwrap_or_default();
-    let body = String::from_utf8(refusal.body(id)).unwrap_or_default();
-    let status = refusal.status;
+    let body = String::from_utf8(rejection.body(id)).unwrap_or_default();
+    let status = rejection.status;
     let reason = status.canonical_reason().unwrap_or_default();
-    let retry = refusal.retry_after_seconds().map(|s| format!("retry-after: {s}\r\n")).unwrap_or_default();
+    let retry = rejection.retry_after_seconds().map(|s| format!("retry-after: {s}\r\n")).unwrap_or_default();
     let text = format!(
         "HTTP/1.1 {code} {reason}\r\nconnection: close\r\ncontent-type: application/json\r\n\
          content-length: {length}\r\n{retry}x-request-id: {id}\r\n\r\n{body}",

@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use lineside_client::InferReply;
+use lineside_gateway_api::oip::{self, Form, InferRequest, Wants};
 use lineside_wire::{
     Datatype, Fault, InferResult, LoadReport, ModelInfo, ModelName, ModelState, ModelVersion, NodeId,
     Parameters, RunReport, TensorHeader, TensorSpec, split_tensors,
 };
 use serde_json::value::RawValue;
-
-use crate::oip::{self, Form, InferRequest, Wants};
 
 /// A body, led by two bytes with the length of its JSON: read in every way in which a body is read. What was understood
 /// is written as an answer, and that read again.
@@ -64,14 +63,15 @@ fn looked_at(read: Result<InferRequest, Fault>, binary: usize) {
 /// Writes the inputs as an answer, whose outputs are then the inputs of a request, and the same as before.
 fn echoed(inputs: &[TensorHeader], payload: &Bytes, id: Option<&str>, wants: &Wants) {
     #[derive(serde::Deserialize)]
-    struct Answer<'a> {
+    struct HttpResponse<'a> {
         #[serde(borrow)]
         outputs: &'a RawValue,
     }
     // Not everything has a form in JSON.
     let Some(answer) = told(oip::write(reply(inputs, payload), id, wants)) else { return };
     assert_eq!(answer.is_binary, !answer.binary.is_empty());
-    let outputs = serde_json::from_slice::<Answer<'_>>(&answer.json).expect("an answer is JSON").outputs;
+    let outputs =
+        serde_json::from_slice::<HttpResponse<'_>>(&answer.json).expect("an answer is JSON").outputs;
     let again = format!("{{\"inputs\":{outputs}}}");
     let again = oip::parse(again.as_bytes(), Bytes::from(answer.binary.concat()), name(), None);
     let again = again.expect("an output can be an input");

@@ -1,13 +1,11 @@
 //! The table and the schemas as an OpenAPI 3.1 document.
 
 use http::StatusCode;
+use lineside_gateway_api::openai;
+use lineside_gateway_core::route::{Content, Operation, Verb, operations};
 use serde_json::{Map, Value, json};
 
 use super::schemas::{named, schemas};
-use crate::{
-    openai,
-    route::{Content, Operation, Verb, operations},
-};
 
 const ABOUT: &str = "Lineside serves ONNX models on the machines that stand beside the line. Each gateway answers for the \
     whole cluster. HEAD is taken wherever GET is. The same port serves gRPC: the Open Inference Protocol's service \

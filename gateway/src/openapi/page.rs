@@ -2,8 +2,9 @@
 //!
 //! Its list of operations is there without JavaScript; with it, the page reads `/openapi.json` and lets people try.
 
+use lineside_gateway_core::route::{Operation, operations};
+
 use super::document::TAGS;
-use crate::route::{Operation, operations};
 
 const PAGE: &str = include_str!("page.html");
 

@@ -1,12 +1,12 @@
 use std::collections::BTreeSet;
 
+use lineside_gateway_core::route::operations;
 use serde_json::Value;
 
 use super::{
     document::{TAGS, document, in_braces},
     page,
 };
-use crate::route::operations;
 
 /// Every `$ref` in the document.
 fn references(value: &Value, found: &mut BTreeSet<String>) {

@@ -96,7 +96,9 @@ impl Membership for NamingCluster {
             json!({"name": name, "version": "1", "manifest": "5a".repeat(32), "bytes": 1, "origin": member.node,
                 "since_ms": 1, "changed_ms": 1, "at_ms": 1})
         });
-        member.shared = serde_json::from_value(json!({"copies": entries, "removals": entries})).unwrap();
+        let idle = json!({FOREIGN: ["1"]});
+        member.shared =
+            serde_json::from_value(json!({"copies": entries, "removals": entries, "idle": idle})).unwrap();
         testing::list(vec![testing::row_of(member)])
     }
 
@@ -139,13 +141,14 @@ impl TestGateway {
         let models = vec![camera(FOREIGN), language("covert-talk"), camera(OWN[0]), language(OWN[1])];
         let cluster = Arc::new(NamingCluster(Line { further: Mutex::new(models), ..Line::default() }));
         let shared = Shared::new(GatewayConfig { recent: 10, ..config() });
-        let behind = Arc::clone(&cluster);
+        let services = Services::new(Arc::clone(&shared));
+let behind = Arc::clone(&cluster);
         let server =
-            GatewayServer::bind_shared(Services::new(Arc::clone(&shared)), move |_| Ok(Arc::clone(&behind)))
+            GatewayServer::bind_shared(Arc::clone(&services), move |_| Ok(Arc::clone(&behind)))
                 .unwrap();
         // The helpers for callers and sockets take a `Gate`, so one is pointed at this server.
         let mut gate = Gate::open();
-        (gate.address, gate.shared) = (server.address(), shared);
+        (gate.address, gate.shared, gate.services) = (server.address(), shared, services);
         let mut serving = JoinSet::new();
         serving.spawn(server.serve(gate.shutdown.clone()));
         let jobs = jobs::take_without_running(&gate);
@@ -339,10 +342,10 @@ async fn a_scoped_key_sees_its_own_models_in_the_member_list_and_other_keys_see_
             assert_eq!(member.pointer(own), Some(&json!(OWN[0])), "{method}: {member}");
         }
         assert_eq!(member["diagnostics"][0]["message"], "own-camera does not load");
-        // The web UI gets hidden problems as one entry of the update's own `diagnostics`.
+
         let shows_problems =
             member["problems"]["copies"].is_string() && member["diagnostics"][1]["severity"] == "problem";
-        assert!(shows_problems || method == "gateway.watch", "{method}: {member}");
+        assert!(shows_problems, "{method}: {member}");
 
         let response = gateway.call(&gateway.unscoped, method, &json!({})).await;
         let member = &response.pointer(list).unwrap()["members"][0]["member"];

@@ -1,5 +1,5 @@
 //! The exchanges of section 7 of the JSON-RPC 2.0 specification whose outcome no method decides, at the real gateway: over
-//! HTTP and over WebSocket. All fifteen are with the core, in `gateway/src/jsonrpc/spec.rs`.
+//! HTTP and over WebSocket. All fifteen are with the core, in `gateway/rpc/src/jsonrpc/spec.rs`.
 
 use serde_json::{Value, json};
 

@@ -14,7 +14,7 @@ use crate::{
     gate::{Gate, config},
 };
 
-const SOURCE: &str = include_str!("../../proto/open_inference.proto");
+const SOURCE: &str = include_str!("../../grpc/proto/open_inference.proto");
 
 /// Who lives, is ready, and what software it is.
 const FOR_EVERYBODY: [&str; 2] = ["ServerLive", "ServerReady"];

@@ -14,10 +14,11 @@ mod repository;
 mod statistics;
 mod texts;
 
+use lineside_gateway_api::{oip, ollama as ollama_api, openai as openai_api, rest};
+use lineside_gateway_core::{errors, health, shared_memory};
+use lineside_gateway_jobs as jobs;
 use schemars::{Schema, generate::SchemaSettings, transform::RecursiveTransform};
 use serde_json::{Map, Value, json};
-
-use crate::{errors, health, jobs, oip, ollama as ollama_api, openai as openai_api, rest, shared_memory};
 
 /// Every schema by name.
 pub(super) fn schemas() -> Map<String, Value> {

@@ -1,9 +1,9 @@
 //! OpenAI's request for embeddings.
 
+use lineside_gateway_api::openai::ITEMS_MAX;
 use serde_json::{Value, json};
 
 use super::text;
-use crate::openai::ITEMS_MAX;
 
 pub(super) fn schemas() -> Value {
     let tokens = json!({"type": "array", "items": {"type": "integer", "minimum": 0}, "minItems": 1});

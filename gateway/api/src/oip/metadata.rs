@@ -1,0 +1,141 @@
+//! What the server and its models say of themselves.
+
+use lineside_gateway_core::models::{not_ready, takes_requests};
+use lineside_wire::{Fault, ModelInfo, ModelState, ModelVersion, TensorSpec};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::schema_refs;
+
+/// The extensions of the protocol that are served, by Triton's names.
+pub const EXTENSIONS: &[&str] = &[
+    "binary_tensor_data",
+    "classification",
+    "generate",
+    "logging",
+    "model_configuration",
+    "model_repository",
+    "model_repository(unload_dependents)",
+    "parameters",
+    "schedule_policy",
+    "sequence",
+    "statistics",
+];
+
+/// What `/v2` answers.
+#[derive(Serialize, JsonSchema)]
+pub struct ServerMetadata {
+    #[schemars(extend("const" = "lineside"))]
+    name: &'static str,
+    /// Of the software.
+    version: &'static str,
+    extensions: &'static [&'static str],
+}
+
+impl Default for ServerMetadata {
+    fn default() -> Self {
+        Self { name: "lineside", version: env!("CARGO_PKG_VERSION"), extensions: EXTENSIONS }
+    }
+}
+
+/// What a model takes and gives.
+#[derive(Serialize, JsonSchema)]
+pub struct ModelMetadata<'a> {
+    /// The model's name.
+    pub name: &'a str,
+    #[schemars(with = "Vec<String>")]
+    pub versions: Vec<ModelVersion>,
+    #[schemars(extend("const" = "onnx_onnxv1"))]
+    pub platform: &'static str,
+    #[schemars(with = "Vec<schema_refs::TensorSpec>")]
+    pub inputs: &'a [TensorSpec],
+    #[schemars(with = "Vec<schema_refs::TensorSpec>")]
+    pub outputs: &'a [TensorSpec],
+}
+
+impl<'a> ModelMetadata<'a> {
+    /// The metadata of `model`, with the versions that the cluster has of it.
+    ///
+    /// # Errors
+    /// No node has loaded it yet, so that nobody knows its inputs.
+    pub fn of(model: &'a ModelInfo, all: &[ModelInfo]) -> Result<Self, Fault> {
+        if model.state != ModelState::Ready && model.inputs.is_empty() && model.outputs.is_empty() {
+            return Err(not_ready(model));
+        }
+        let versions = all.iter().filter(|other| other.name == model.name).map(|other| other.version);
+        Ok(Self {
+            name: model.name.as_str(),
+            versions: versions.collect(),
+            platform: "onnx_onnxv1",
+            inputs: &model.inputs,
+            outputs: &model.outputs,
+        })
+    }
+}
+
+/// What is said of a model that serves.
+#[derive(Serialize, JsonSchema)]
+pub struct ModelReady<'a> {
+    /// The model's name.
+    name: &'a str,
+    #[schemars(extend("const" = true))]
+    ready: bool,
+}
+
+impl<'a> ModelReady<'a> {
+    /// # Errors
+    /// It is not; the text says why.
+    pub fn of(model: &'a ModelInfo) -> Result<Self, Fault> {
+        if takes_requests(model) {
+            Ok(Self { name: model.name.as_str(), ready: true })
+        } else {
+            Err(not_ready(model))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_gateway_core::models::find;
+    use lineside_wire::{EngineInfo, VersionPolicy};
+
+    use super::*;
+
+    fn model(version: u64, state: ModelState) -> ModelInfo {
+        ModelInfo { version: ModelVersion(version), ..lineside_wire::testing::model("add", state) }
+    }
+
+    #[test]
+    fn a_model_that_is_loaded_when_it_is_asked_for_is_ready_to_be_asked() {
+        let mut away = model(1, ModelState::Unavailable);
+        assert!(ModelReady::of(&away).is_err() && !takes_requests(&away));
+        let engine = lineside_wire::EngineInfo { on_demand: true, ..lineside_wire::EngineInfo::default() };
+        away.engine = Some(Box::new(engine));
+        assert!(ModelReady::of(&away).is_ok_and(|answer| answer.ready));
+    }
+
+    #[test]
+    fn without_a_version_the_latest_that_serves_is_meant() {
+        let models =
+            [model(1, ModelState::Ready), model(2, ModelState::Ready), model(3, ModelState::Unavailable)];
+        let found = |version| find(&models, "add", version).map(|model| model.version.0);
+        assert_eq!(found(None), Ok(2));
+        assert_eq!(found(Some("3")), Ok(3));
+        for (name, version) in [("add", Some("9")), ("add", Some("01")), ("weld", None), ("../add", None)] {
+            let fault = find(&models, name, version).unwrap_err();
+            assert!(fault.message.starts_with("Request for unknown model"), "{}", fault.message);
+        }
+        assert_eq!(find(&models[2..], "add", None).map(|model| model.version.0), Ok(3));
+    }
+
+    #[test]
+    fn a_version_that_was_not_chosen_is_told_with_the_policy() {
+        let mut chosen = model(3, ModelState::Ready);
+        let engine = EngineInfo { versions: Some(VersionPolicy::Latest(1)), ..EngineInfo::default() };
+        chosen.engine = Some(Box::new(engine));
+        let fault = find(&[chosen], "add", Some("1")).unwrap_err();
+        assert!(fault.message.starts_with("Request for unknown model"), "{}", fault.message);
+        assert!(fault.message.contains("serve the latest version ("), "{}", fault.message);
+        assert!(fault.message.ends_with("known are 3"), "{}", fault.message);
+    }
+}

@@ -1,0 +1,78 @@
+//! `POST /api/embed`, and `/api/embeddings` from before it: texts in, vectors out.
+
+use std::borrow::Cow;
+
+use lineside_gateway_core::{
+    errors::{Rejection, invalid},
+    request_context::RequestContext,
+    response::HttpResponse,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+use tokio::time::Instant;
+
+use super::{named, read};
+use crate::openai::{EmbedOptions, Vectors};
+
+#[derive(Deserialize)]
+struct Request<'a> {
+    #[serde(borrow)]
+    model: Cow<'a, str>,
+    #[serde(borrow)]
+    input: &'a RawValue,
+    dimensions: Option<u32>,
+    truncate: Option<bool>,
+}
+
+#[derive(Deserialize)]
+struct OneRequest<'a> {
+    #[serde(borrow)]
+    model: Cow<'a, str>,
+    #[serde(borrow)]
+    prompt: &'a RawValue,
+}
+
+/// What `/api/embed` answers.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OllamaEmbeddings")]
+pub struct Embeddings<'a> {
+    /// As in the request.
+    model: &'a str,
+    embeddings: Vec<Vec<f32>>,
+    /// In nanoseconds.
+    total_duration: u64,
+    load_duration: u64,
+    /// Tokens of all texts.
+    prompt_eval_count: u64,
+}
+
+/// What `/api/embeddings` answers.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OllamaEmbedding")]
+pub struct Embedding {
+    embedding: Vec<f32>,
+}
+
+pub(super) async fn embed(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
+    let begun = Instant::now();
+    let (body, room) = ctx.json().await?;
+    let Request { model, input, dimensions, truncate } = read(&body)?;
+    let vectors = Vectors::of(ctx, room, named(&model), input, EmbedOptions { dimensions, truncate }).await?;
+    let (embeddings, tokens) = vectors.numbers()?;
+    let total_duration = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
+    let answer =
+        Embeddings { model: &model, embeddings, total_duration, load_duration: 0, prompt_eval_count: tokens };
+    vectors.answer(&answer)
+}
+
+pub(super) async fn embed_one(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
+    let (body, room) = ctx.json().await?;
+    let OneRequest { model, prompt } = read(&body)?;
+    if !prompt.get().starts_with('"') {
+        return Err(invalid("prompt must be a text: /api/embed takes several").into());
+    }
+    let vectors = Vectors::of(ctx, room, named(&model), prompt, EmbedOptions::default()).await?;
+    let embedding = vectors.numbers()?.0.pop().unwrap_or_default();
+    vectors.answer(&Embedding { embedding })
+}

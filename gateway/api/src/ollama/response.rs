@@ -1,0 +1,179 @@
+//! The parts of an answer as Ollama's clients read them, a line of JSON each. Pure.
+
+use std::time::Duration;
+
+use lineside_wire::{FinishReason, GeneratedEnd, ToolCall};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::value::RawValue;
+
+/// A part of a text, and what it took in the last one.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "OllamaAnswer")]
+pub struct Part<'a> {
+    /// As in the request.
+    model: &'a str,
+    created_at: String,
+    /// In answers to messages.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<Message<'a>>,
+    /// In answers to prompts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response: Option<&'a str>,
+    /// Whether it is the last part.
+    done: bool,
+    #[serde(flatten)]
+    end: Option<End>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct Message<'a> {
+    #[schemars(extend("const" = "assistant"))]
+    role: &'static str,
+    content: &'a str,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tool_calls: Vec<CalledTool<'a>>,
+}
+
+/// A tool that the model wants to be called.
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct CalledTool<'a> {
+    function: CalledFunction<'a>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct CalledFunction<'a> {
+    name: &'a str,
+    /// An object.
+    #[schemars(with = "serde_json::Map<String, serde_json::Value>")]
+    arguments: &'a RawValue,
+}
+
+impl<'a> CalledTool<'a> {
+    /// `None` where the arguments are no JSON, which nodes never send.
+    fn new(ToolCall { name, arguments, .. }: &'a ToolCall) -> Option<Self> {
+        let arguments = serde_json::from_str(arguments).ok()?;
+        Some(Self { function: CalledFunction { name, arguments } })
+    }
+}
+
+/// What a text took. Times are in nanoseconds.
+#[derive(Clone, Copy, Default, Serialize, JsonSchema)]
+#[schemars(inline)]
+pub(super) struct End {
+    /// stop, length, or load where there was nothing to answer.
+    done_reason: &'static str,
+    total_duration: u64,
+    load_duration: u64,
+    /// Tokens of the prompt.
+    prompt_eval_count: u32,
+    /// Until the first token.
+    prompt_eval_duration: u64,
+    /// Tokens of the answer.
+    eval_count: u32,
+    eval_duration: u64,
+}
+
+/// Why a text does not come to its end: the last line, where its beginning was sent already.
+#[derive(Serialize)]
+pub(super) struct Failure<'a> {
+    pub(super) error: &'a str,
+}
+
+/// Whether messages or a prompt are answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    Messages,
+    Prompt,
+}
+
+impl End {
+    /// Of a request that only wanted the model to be there: here it always is.
+    pub(super) fn nothing() -> Self {
+        Self { done_reason: "load", ..Self::default() }
+    }
+
+    pub(super) fn of(end: GeneratedEnd, until_first: Duration, total: Duration) -> Self {
+        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        Self {
+            done_reason: match end.reason {
+                FinishReason::Stop | FinishReason::ToolCalls => "stop",
+                FinishReason::Length => "length",
+            },
+            total_duration: nanos(total),
+            load_duration: 0,
+            prompt_eval_count: end.prompt_tokens,
+            prompt_eval_duration: nanos(until_first),
+            eval_count: end.completion_tokens,
+            eval_duration: nanos(total.saturating_sub(until_first)),
+        }
+    }
+}
+
+impl<'a> Part<'a> {
+    pub(super) fn new(
+        form: Form,
+        model: &'a str,
+        at: u64,
+        (text, tool_calls): (&'a str, &'a [ToolCall]),
+        end: Option<End>,
+    ) -> Self {
+        let message = (form == Form::Messages).then(|| Message {
+            role: "assistant",
+            content: text,
+            tool_calls: tool_calls.iter().filter_map(CalledTool::new).collect(),
+        });
+        let response = (form == Form::Prompt).then_some(text);
+        Self {
+            model,
+            created_at: lineside_gateway_core::rfc3339::text(at),
+            message,
+            response,
+            done: end.is_some(),
+            end,
+        }
+    }
+
+    pub(super) fn json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("texts and numbers are JSON")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn parts_have_the_members_that_clients_look_for() {
+        let read = |part: &Part<'_>| serde_json::from_slice::<Value>(&part.json()).unwrap();
+        let part = Part::new(Form::Messages, "talk", 0, ("weld", &[]), None);
+        let expected = json!({"model": "talk", "created_at": "1970-01-01T00:00:00.000Z", "done": false,
+            "message": {"role": "assistant", "content": "weld"}});
+        assert_eq!(read(&part), expected);
+        let call =
+            ToolCall { id: String::new(), name: "look".to_owned(), arguments: r#"{"at": "lid"}"#.to_owned() };
+        let part = Part::new(Form::Messages, "talk", 0, ("", std::slice::from_ref(&call)), None);
+        let expected = json!([{"function": {"name": "look", "arguments": {"at": "lid"}}}]);
+        assert_eq!(read(&part)["message"]["tool_calls"], expected);
+        let end = GeneratedEnd {
+            reason: FinishReason::Length,
+            prompt_tokens: 5,
+            cached_tokens: 2,
+            completion_tokens: 7,
+        };
+        let end = End::of(end, Duration::from_nanos(300), Duration::from_nanos(1000));
+        let last = read(&Part::new(Form::Prompt, "talk", 0, ("", &[]), Some(end)));
+        assert_eq!((&last["response"], &last["done"]), (&json!(""), &json!(true)));
+        let told =
+            ["done_reason", "prompt_eval_count", "eval_count", "prompt_eval_duration", "eval_duration"];
+        assert_eq!(
+            told.map(|name| last[name].clone()),
+            [json!("length"), 5.into(), 7.into(), 300.into(), 700.into()]
+        );
+    }
+}

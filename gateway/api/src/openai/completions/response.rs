@@ -1,0 +1,451 @@
+//! Texts as OpenAI's clients read them. Pure.
+
+use std::{
+    collections::BTreeMap,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use lineside_gateway_core::{headers::new_request_id, inference::FinishedGeneration};
+use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob, ToolCall};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// Which of the two forms a request has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// Messages in, a message out.
+    Chat,
+    /// A text that goes on.
+    Text,
+}
+
+/// What all parts of an answer have together.
+pub(super) struct Head {
+    form: Form,
+    id: String,
+    created: u64,
+    /// As in the request.
+    model: String,
+    /// Of the texts that have ended.
+    usage: TextUsage,
+    /// The texts of which a part was told, and how many tools each has called: the first part says whose message it is.
+    begun: BTreeMap<usize, usize>,
+}
+
+/// What `/v1/chat/completions` answers.
+#[derive(Serialize, JsonSchema)]
+pub struct ChatCompletion<'a> {
+    id: &'a str,
+    #[schemars(extend("const" = "chat.completion"))]
+    object: &'static str,
+    /// Seconds since 1970.
+    created: u64,
+    /// As in the request.
+    model: &'a str,
+    choices: Vec<ChatChoice<'a>>,
+    usage: TextUsage,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct ChatChoice<'a> {
+    /// Which of the answers.
+    index: usize,
+    message: ChatMessage<'a>,
+    logprobs: Option<ChatLogprobs<'a>>,
+    /// `stop` where the model came to its end or a stop text came, `tool_calls` where it calls tools, else `length`.
+    #[schemars(with = "String")]
+    finish_reason: Option<FinishReason>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct ChatMessage<'a> {
+    #[schemars(extend("const" = "assistant"))]
+    role: &'static str,
+    /// Absent where the answer is nothing but calls of tools.
+    content: Option<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tool_calls: Vec<ChatToolCall<'a>>,
+}
+
+/// A tool that the model wants to be called.
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct ChatToolCall<'a> {
+    /// Which of the calls of an answer; in parts of one only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<usize>,
+    /// Names the call in the message with its result.
+    id: &'a str,
+    #[serde(rename = "type")]
+    #[schemars(extend("const" = "function"))]
+    kind: &'static str,
+    function: CalledFunction<'a>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct CalledFunction<'a> {
+    name: &'a str,
+    /// A JSON object, as a text.
+    arguments: &'a str,
+}
+
+impl<'a> ChatToolCall<'a> {
+    fn new(index: Option<usize>, ToolCall { id, name, arguments }: &'a ToolCall) -> Self {
+        Self { index, id, kind: "function", function: CalledFunction { name, arguments } }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct ChatLogprobs<'a> {
+    content: Vec<ChatToken<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct ChatToken<'a> {
+    #[serde(flatten)]
+    token: LikelyToken<'a>,
+    /// The likeliest tokens in its place.
+    top_logprobs: Vec<LikelyToken<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct LikelyToken<'a> {
+    token: &'a str,
+    /// Natural logarithm of its probability.
+    logprob: f32,
+    /// In UTF-8, also those of a part of a letter; `null` where the node does not tell those.
+    bytes: Option<&'a [u8]>,
+}
+
+impl<'a> From<&'a TokenLogprob> for LikelyToken<'a> {
+    fn from(TokenLogprob { text, bytes, logprob, .. }: &'a TokenLogprob) -> Self {
+        let whole = (!text.contains('\u{fffd}')).then_some(text.as_bytes());
+        Self { token: text, logprob: *logprob, bytes: if bytes.is_empty() { whole } else { Some(bytes) } }
+    }
+}
+
+/// What `/v1/completions` answers.
+#[derive(Serialize, JsonSchema)]
+pub struct Completion<'a> {
+    id: &'a str,
+    #[schemars(extend("const" = "text_completion"))]
+    object: &'static str,
+    /// Seconds since 1970.
+    created: u64,
+    /// As in the request.
+    model: &'a str,
+    choices: Vec<TextChoice<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage: Option<TextUsage>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct TextChoice<'a> {
+    /// Which of the answers.
+    index: usize,
+    text: &'a str,
+    logprobs: Option<TextLogprobs<'a>>,
+    /// `stop` where the model came to its end or a stop text came, else `length`.
+    #[schemars(with = "String")]
+    finish_reason: Option<FinishReason>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct TextLogprobs<'a> {
+    tokens: Vec<&'a str>,
+    token_logprobs: Vec<f32>,
+    /// The likeliest tokens in the place of each.
+    top_logprobs: Vec<BTreeMap<&'a str, f32>>,
+}
+
+/// What texts took.
+#[derive(Clone, Copy, Default, Serialize, JsonSchema)]
+#[schemars(inline)]
+struct TextUsage {
+    prompt_tokens: u32,
+    completion_tokens: u32,
+    total_tokens: u32,
+    prompt_tokens_details: PromptDetails,
+}
+
+#[derive(Clone, Copy, Default, Serialize, JsonSchema)]
+#[schemars(inline)]
+struct PromptDetails {
+    /// Those of the prompt that the node knew from an earlier request.
+    cached_tokens: u32,
+}
+
+impl TextUsage {
+    fn add(&mut self, end: &GeneratedEnd) {
+        self.prompt_tokens += end.prompt_tokens;
+        self.completion_tokens += end.completion_tokens;
+        self.total_tokens += end.prompt_tokens + end.completion_tokens;
+        self.prompt_tokens_details.cached_tokens += end.cached_tokens;
+    }
+}
+
+/// A part of a streamed answer.
+#[derive(Serialize)]
+struct Chunk<'a, C> {
+    id: &'a str,
+    object: &'static str,
+    created: u64,
+    model: &'a str,
+    choices: &'a [C],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage: Option<TextUsage>,
+}
+
+#[derive(Serialize)]
+struct ChatDelta<'a> {
+    index: usize,
+    delta: Delta<'a>,
+    logprobs: Option<ChatLogprobs<'a>>,
+    finish_reason: Option<FinishReason>,
+}
+
+#[derive(Serialize)]
+struct Delta<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    role: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content: Option<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tool_calls: Vec<ChatToolCall<'a>>,
+}
+
+impl Head {
+    pub(super) fn new(form: Form, model: &str) -> Self {
+        let prefix = if form == Form::Chat { "chatcmpl" } else { "cmpl" };
+        let id = new_request_id();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Self {
+            form,
+            id: format!("{prefix}-{}", id.to_str().unwrap_or_default()),
+            created: now.as_secs(),
+            model: model.to_owned(),
+            usage: TextUsage::default(),
+            begun: BTreeMap::new(),
+        }
+    }
+
+    /// The answer with whole texts.
+    pub(super) fn whole(mut self, texts: &[FinishedGeneration]) -> Vec<u8> {
+        texts.iter().filter_map(|text| text.end.as_ref()).for_each(|end| self.usage.add(end));
+        let Self { id, created, model, usage, .. } = &self;
+        let reason = |text: &FinishedGeneration| text.end.map(|end| end.reason);
+        match self.form {
+            Form::Chat => {
+                let choices = texts.iter().enumerate().map(|(index, text)| ChatChoice {
+                    index,
+                    message: ChatMessage {
+                        role: "assistant",
+                        content: Some(text.text.as_str())
+                            .filter(|content| text.tool_calls.is_empty() || !content.is_empty()),
+                        tool_calls: text
+                            .tool_calls
+                            .iter()
+                            .map(|call| ChatToolCall::new(None, call))
+                            .collect(),
+                    },
+                    logprobs: chat_logprobs(&text.tokens),
+                    finish_reason: reason(text),
+                });
+                let choices = choices.collect();
+                let object = "chat.completion";
+                json(&ChatCompletion { id, object, created: *created, model, choices, usage: *usage })
+            }
+            Form::Text => {
+                let choices = texts.iter().enumerate().map(|(index, text)| TextChoice {
+                    index,
+                    text: &text.text,
+                    logprobs: text_logprobs(&text.tokens),
+                    finish_reason: reason(text),
+                });
+                let choices = choices.collect();
+                let object = "text_completion";
+                json(&Completion { id, object, created: *created, model, choices, usage: Some(*usage) })
+            }
+        }
+    }
+
+    /// One item of one text.
+    pub(super) fn chunk(&mut self, index: usize, item: &GeneratedItem) -> Vec<u8> {
+        let is_first = !self.begun.contains_key(&index);
+        let called = self.begun.entry(index).or_default();
+        let first_call = *called;
+        *called += item.tool_calls.len();
+        item.end.iter().for_each(|end| self.usage.add(end));
+        let finish_reason = item.end.map(|end| end.reason);
+        let items = std::slice::from_ref(item);
+        match self.form {
+            Form::Chat => {
+                let role = is_first.then_some("assistant");
+                let content = Some(item.text.as_str()).filter(|text| is_first || !text.is_empty());
+                let calls = (first_call..).zip(&item.tool_calls);
+                let tool_calls = calls.map(|(at, call)| ChatToolCall::new(Some(at), call)).collect();
+                let delta = Delta { role, content, tool_calls };
+                let logprobs = chat_logprobs(items);
+                self.json(&[ChatDelta { index, delta, logprobs, finish_reason }], None)
+            }
+            Form::Text => {
+                let logprobs = text_logprobs(items);
+                self.json(&[TextChoice { index, text: &item.text, logprobs, finish_reason }], None)
+            }
+        }
+    }
+
+    /// The last chunk, with what all texts took, for those who ask for it.
+    pub(super) fn usage_chunk(&self) -> Vec<u8> {
+        self.json::<ChatDelta<'_>>(&[], Some(self.usage))
+    }
+
+    fn json<C: Serialize>(&self, choices: &[C], usage: Option<TextUsage>) -> Vec<u8> {
+        let Self { id, created, model, .. } = self;
+        let object = if self.form == Form::Chat { "chat.completion.chunk" } else { "text_completion" };
+        json(&Chunk { id, object, created: *created, model, choices, usage })
+    }
+}
+
+fn json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("texts and numbers are JSON")
+}
+
+fn chat_logprobs(tokens: &[GeneratedItem]) -> Option<ChatLogprobs<'_>> {
+    let told = tokens.iter().filter_map(|item| {
+        let (chosen, likeliest) = item.logprobs.split_first()?;
+        Some(ChatToken { token: chosen.into(), top_logprobs: likeliest.iter().map(Into::into).collect() })
+    });
+    let content: Vec<_> = told.collect();
+    (!content.is_empty()).then_some(ChatLogprobs { content })
+}
+
+fn text_logprobs(tokens: &[GeneratedItem]) -> Option<TextLogprobs<'_>> {
+    let told: Vec<_> = tokens.iter().filter_map(|item| item.logprobs.split_first()).collect();
+    (!told.is_empty()).then(|| TextLogprobs {
+        tokens: told.iter().map(|(chosen, _)| chosen.text.as_str()).collect(),
+        token_logprobs: told.iter().map(|(chosen, _)| chosen.logprob).collect(),
+        top_logprobs: told
+            .iter()
+            .map(|(_, likeliest)| {
+                likeliest.iter().map(|token| (token.text.as_str(), token.logprob)).collect()
+            })
+            .collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn token(text: &str) -> GeneratedItem {
+        let told = TokenLogprob { token: 1, text: text.to_owned(), bytes: Vec::new(), logprob: -0.5 };
+        GeneratedItem {
+            text: text.to_owned(),
+            token: Some(1),
+            logprobs: vec![told.clone(), told],
+            ..Default::default()
+        }
+    }
+
+    fn end() -> GeneratedEnd {
+        GeneratedEnd {
+            reason: FinishReason::Length,
+            prompt_tokens: 5,
+            cached_tokens: 2,
+            completion_tokens: 2,
+        }
+    }
+
+    fn read(json: &[u8]) -> Value {
+        serde_json::from_slice(json).unwrap()
+    }
+
+    #[test]
+    fn a_whole_answer_has_what_clients_read() {
+        let text = FinishedGeneration {
+            text: "a b".to_owned(),
+            tokens: vec![token("a"), token(" b")],
+            end: Some(end()),
+            ..FinishedGeneration::default()
+        };
+        let chat = read(&Head::new(Form::Chat, "talk").whole(&[text]));
+        let choice = &chat["choices"][0];
+        assert_eq!(choice["message"], json!({"role": "assistant", "content": "a b"}));
+        assert_eq!(
+            (&choice["finish_reason"], &chat["object"]),
+            (&json!("length"), &json!("chat.completion"))
+        );
+        assert_eq!(choice["logprobs"]["content"][1]["bytes"], json!([32, 98]));
+        assert_eq!(choice["logprobs"]["content"][0]["top_logprobs"][0]["token"], "a");
+        assert_eq!(chat["usage"]["total_tokens"], 7);
+        assert_eq!(chat["usage"]["prompt_tokens_details"]["cached_tokens"], 2);
+    }
+
+    #[test]
+    fn a_part_of_a_letter_has_its_bytes() {
+        let half = |bytes: &[u8]| TokenLogprob {
+            token: 1,
+            text: "\u{fffd}".to_owned(),
+            bytes: bytes.to_vec(),
+            logprob: -0.5,
+        };
+        assert_eq!(LikelyToken::from(&half(&[0xe6, 0x9c])).bytes, Some(&[0xe6, 0x9c][..]));
+        assert_eq!(LikelyToken::from(&half(&[])).bytes, None);
+    }
+
+    fn call(name: &str) -> ToolCall {
+        ToolCall { id: "abc234567".to_owned(), name: name.to_owned(), arguments: r#"{"a": 1}"#.to_owned() }
+    }
+
+    #[test]
+    fn calls_of_tools_stand_beside_the_text_and_are_numbered_in_a_stream() {
+        let text = FinishedGeneration { tool_calls: vec![call("look")], ..FinishedGeneration::default() };
+        let message = &read(&Head::new(Form::Chat, "talk").whole(&[text]))["choices"][0]["message"];
+        let function = json!({"name": "look", "arguments": "{\"a\": 1}"});
+        let expected = json!({"role": "assistant", "content": null,
+            "tool_calls": [{"id": "abc234567", "type": "function", "function": function}]});
+        assert_eq!(*message, expected);
+
+        let mut head = Head::new(Form::Chat, "talk");
+        let item = |calls: &[&str]| GeneratedItem {
+            tool_calls: calls.iter().copied().map(call).collect(),
+            ..GeneratedItem::default()
+        };
+        let mut numbers = |calls: &[&str]| {
+            let delta = &read(&head.chunk(0, &item(calls)))["choices"][0]["delta"];
+            let calls = delta["tool_calls"].as_array().cloned().unwrap_or_default();
+            calls.iter().map(|call| call["index"].as_u64().unwrap()).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            [numbers(&["look", "weld"]), numbers(&[]), numbers(&["look"])],
+            [vec![0, 1], vec![], vec![2]]
+        );
+    }
+
+    #[test]
+    fn a_streamed_answer_says_first_whose_it_is_and_last_why_it_ended() {
+        let mut head = Head::new(Form::Chat, "talk");
+        let first = read(&head.chunk(0, &token("a")));
+        assert_eq!(first["choices"][0]["delta"], json!({"role": "assistant", "content": "a"}));
+        assert_eq!(first["object"], "chat.completion.chunk");
+        let second = read(&head.chunk(0, &token("b")));
+        assert_eq!(second["choices"][0]["delta"], json!({"content": "b"}));
+        let last = read(&head.chunk(0, &GeneratedItem { end: Some(end()), ..GeneratedItem::default() }));
+        assert_eq!(last["choices"][0]["delta"], json!({}));
+        assert_eq!(last["choices"][0]["finish_reason"], "length");
+        assert_eq!(read(&head.usage_chunk())["usage"]["completion_tokens"], 2);
+        let mut head = Head::new(Form::Text, "talk");
+        assert_eq!(read(&head.chunk(1, &token("a")))["choices"][0]["text"], "a");
+    }
+}

@@ -1,0 +1,70 @@
+//! The Open Inference Protocol over REST but for what runs a model: what is there, how it does, and changes of it.
+
+pub mod config;
+mod logging;
+mod push;
+mod repository;
+mod shared_memory;
+mod statistics;
+
+use std::collections::BTreeSet;
+
+use http::StatusCode;
+use lineside_gateway_core::{
+    auth::Permission, errors::Rejection, models, request_context::RequestContext, response::HttpResponse,
+    route::Target,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::oip::{ModelMetadata, ModelReady, ServerMetadata};
+
+pub use config::ModelConfig;
+pub use logging::{LogChange, LogSettings, logging};
+pub use push::repository_push;
+pub use repository::{
+    Done, IndexRequest, IndexRow, Outcome, index, outcome, repository_change, repository_index,
+};
+pub use shared_memory::shared_memory;
+pub use statistics::{MemoryUsage, Responses, Statistics, statistics};
+
+/// `GET /v2`.
+pub fn server() -> HttpResponse {
+    HttpResponse::json(StatusCode::OK, &ServerMetadata::default())
+}
+
+/// The names of all models.
+#[derive(Serialize, JsonSchema)]
+pub struct Models<'a> {
+    #[schemars(with = "Vec<String>")]
+    models: BTreeSet<&'a str>,
+}
+
+/// `GET /v2/models`: the names of those that the caller may see, in the form of KServe's own server.
+pub fn models(ctx: &RequestContext<'_>) -> HttpResponse {
+    let models = ctx.cluster().models();
+    let names = models.iter().map(|model| model.name.as_str());
+    let models = names.filter(|name| ctx.may(Permission::Models, Some(name)).is_ok()).collect();
+    HttpResponse::json(StatusCode::OK, &Models { models })
+}
+
+/// `GET /v2/models/{model}`.
+pub async fn model(ctx: &RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
+    let models = ctx.described(target).await;
+    let model = models::find(&models, &target.model, target.version.as_deref())?;
+    Ok(HttpResponse::json(StatusCode::OK, &ModelMetadata::of(model, &models)?))
+}
+
+/// `GET /v2/models/{model}/ready`.
+pub fn model_ready(ctx: &RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
+    let models = ctx.cluster().models();
+    let model = models::find(&models, &target.model, target.version.as_deref())?;
+    Ok(HttpResponse::json(StatusCode::OK, &ModelReady::of(model)?))
+}
+
+/// `GET /v2/models/{model}/config`.
+pub async fn model_config(ctx: &RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
+    let models = ctx.described(target).await;
+    let model = models::find(&models, &target.model, target.version.as_deref())?;
+    Ok(HttpResponse::json(StatusCode::OK, &ModelConfig::of(model)))
+}

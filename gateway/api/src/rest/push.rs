@@ -1,0 +1,76 @@
+//! `PUT /v2/repository/models/{model}`: a model's file, which goes to disk as it comes.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use lineside_gateway_core::{
+    body::{self, BodyLimits},
+    cluster::PushOptions,
+    codec,
+    errors::Rejection,
+    request_context::RequestContext,
+    response::HttpResponse,
+    route::Target,
+};
+use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
+
+/// Largest file, in bytes: ONNX is protobuf, which ends there, and it lies on the gateway's disk until it is whole.
+const MODEL_BYTES_MAX: usize = (2 << 30) - 1;
+
+/// Longest time that its body may take. It may pause only as long as any other.
+const BODY_WITHIN: Duration = Duration::from_secs(3600);
+
+/// Brings a model into the cluster, as its next version or as the one that the path names.
+pub async fn repository_push(
+    ctx: &mut RequestContext<'_>,
+    target: &Target<'_>,
+) -> Result<HttpResponse, Rejection> {
+    let wrong = |error: String| Rejection::from(Fault::new(FaultCode::InvalidRequest, error));
+    let name: ModelName = target.model.parse().map_err(|error| wrong(format!("{error}")))?;
+    let version = target.version.as_deref().map(str::parse::<ModelVersion>).transpose();
+    let version = version.map_err(|error| wrong(error.to_string()))?;
+    let options = options(ctx.head.uri.query()).map_err(wrong)?;
+    if codec::of_request(&ctx.head.headers)?.is_some() {
+        return Err(wrong("a model's file is sent as it is, without Content-Encoding".to_owned()));
+    }
+    let limits = BodyLimits {
+        bytes_max: MODEL_BYTES_MAX,
+        idle_max: ctx.shared().config().body_idle_max,
+        deadline: ctx.arrived() + BODY_WITHIN,
+        is_named: false,
+    };
+    let mut upload = ctx.cluster().receive_model(name, version, ctx.caller.to_string()).await?;
+    let mut bytes = 0;
+    loop {
+        let piece = body::next(ctx.body, limits).await.inspect_err(|_| ctx.state.broken = true)?;
+        let Some(piece) = piece else { break };
+        bytes += piece.len();
+        if limits.bytes_max < bytes {
+            let text = "a file of at most 2 GiB comes by HTTP: push a larger model, or one with weights in other files, by \
+                        `lineside models push`";
+            return Err(Fault::new(FaultCode::LimitExceeded, text).into());
+        }
+        upload.write(piece).await?;
+    }
+    ctx.state.body_read = true;
+    Ok(HttpResponse::json(StatusCode::CREATED, &upload.finish(options).await?))
+}
+
+fn options(query: Option<&str>) -> Result<PushOptions, String> {
+    let mut options = PushOptions { inherit: true, force: false };
+    for part in query.unwrap_or_default().split('&') {
+        let (name, value) = part.split_once('=').unwrap_or((part, "true"));
+        let option = match name {
+            "inherit" => &mut options.inherit,
+            "force" => &mut options.force,
+            // Clients and proxies add parameters of their own.
+            _ => continue,
+        };
+        *option = match value {
+            "true" | "1" => true,
+            "false" | "0" => false,
+            _ => return Err(format!("the query parameter {name} must be true or false")),
+        };
+    }
+    Ok(options)
+}

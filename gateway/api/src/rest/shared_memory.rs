@@ -1,0 +1,41 @@
+//! `/v2/systemsharedmemory`: regions of memory that clients on this machine share with the gateway.
+
+use std::borrow::Cow;
+
+use http::StatusCode;
+use lineside_gateway_core::{
+    auth::Permission,
+    errors::{Rejection, invalid},
+    request_context::RequestContext,
+    response::HttpResponse,
+    route::{MemoryAction, region_of},
+    shared_memory::{Registration, served},
+};
+use serde_json::json;
+
+/// Answers for one region, or for all where the path names none.
+pub async fn shared_memory(
+    ctx: &mut RequestContext<'_>,
+    action: MemoryAction,
+) -> Result<HttpResponse, Rejection> {
+    ctx.may(Permission::Infer, None)?;
+    let region = region_of(ctx.head.uri.path()).map(Cow::into_owned);
+    let region = region.as_deref();
+    let access = ctx.shared_memory();
+    let regions = served(&access)?;
+    match (action, region) {
+        (MemoryAction::Status, region) => Ok(HttpResponse::json(StatusCode::OK, &regions.status(region)?)),
+        (MemoryAction::Register, Some(name)) => {
+            let (body, _room) = ctx.json().await?;
+            let registration: Registration =
+                serde_json::from_slice(&body).map_err(|error| invalid(format!("the body: {error}")))?;
+            regions.register(name, &registration)?;
+            Ok(HttpResponse::json(StatusCode::OK, &json!({})))
+        }
+        (MemoryAction::Register, None) => Err(invalid("the path names no region").into()),
+        (MemoryAction::Unregister, region) => {
+            regions.unregister(region);
+            Ok(HttpResponse::json(StatusCode::OK, &json!({})))
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! `GET /v2/models[/{model}[/versions/{version}]]/stats`: what the models have done, summed over the nodes.
+
+use std::collections::BTreeMap;
+
+use http::StatusCode;
+use lineside_gateway_core::{
+    auth::Permission, errors::Rejection, models, request_context::RequestContext, response::HttpResponse,
+    route::Target, shared::in_time,
+};
+use lineside_wire::{BatchStatistics, ModelStatistics, ModelVersion, Spent, StatisticsParams};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::schema_refs;
+
+/// What models have done, in Triton's names.
+#[derive(Serialize, JsonSchema)]
+pub struct Statistics<'a> {
+    model_stats: Vec<Row<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "ModelStatistics")]
+struct Row<'a> {
+    /// The model's name.
+    name: &'a str,
+    /// Its version.
+    #[schemars(with = "String")]
+    version: ModelVersion,
+    /// When the last one came, in milliseconds since 1970; 0 is never.
+    last_inference: u64,
+    /// Rows that were answered: a batch of eight counts eight.
+    inference_count: u64,
+    /// Runs of the model.
+    execution_count: u64,
+    #[schemars(with = "Durations<schema_refs::Spent>")]
+    inference_stats: Durations,
+    /// By a response's place among those to its request: each request has one, so there is "0" alone.
+    #[schemars(with = "BTreeMap<String, Responses<schema_refs::Spent>>")]
+    response_stats: BTreeMap<&'static str, Responses>,
+    #[schemars(with = "Vec<schema_refs::BatchStatistics>")]
+    batch_stats: &'a [BatchStatistics],
+    /// What it holds on all nodes together; empty where nobody measured it.
+    memory_usage: Vec<MemoryUsage>,
+}
+
+/// What became of the responses in one place.
+// `S` is `Spent`, but for the schema, which refers to what is written about that.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(inline)]
+pub struct Responses<S = Spent> {
+    pub compute_infer: S,
+    pub compute_output: S,
+    pub success: S,
+    pub fail: S,
+    /// There is none without outputs.
+    pub empty_response: S,
+    pub cancel: S,
+}
+
+impl Responses {
+    /// The place of the only response.
+    pub const FIRST: &'static str = "0";
+
+    pub fn of(model: &ModelStatistics) -> Self {
+        let computed = model.compute_infer.ns.saturating_add(model.compute_output.ns);
+        Self {
+            compute_infer: model.compute_infer,
+            compute_output: model.compute_output,
+            // As Triton has it: the time of a response is that from the run on.
+            success: Spent { count: model.success.count, ns: computed },
+            fail: model.fail,
+            empty_response: Spent::default(),
+            cancel: model.cancel,
+        }
+    }
+}
+
+/// What a model holds.
+#[derive(Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[schemars(inline)]
+pub struct MemoryUsage {
+    /// CPU.
+    #[serde(rename = "type")]
+    pub kind: &'static str,
+    pub id: i64,
+    /// Bytes.
+    pub byte_size: u64,
+}
+
+impl MemoryUsage {
+    /// That of the nodes' main memory, over all nodes, as each measured it at load.
+    pub fn of(model: &ModelStatistics) -> Option<Self> {
+        (model.memory_bytes > 0).then_some(Self { kind: "CPU", id: 0, byte_size: model.memory_bytes })
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct Durations<S = Spent> {
+    success: S,
+    fail: S,
+    queue: S,
+    compute_input: S,
+    compute_infer: S,
+    compute_output: S,
+    cache_hit: S,
+    cache_miss: S,
+}
+
+impl<'a> From<&'a ModelStatistics> for Row<'a> {
+    fn from(model: &'a ModelStatistics) -> Self {
+        Self {
+            name: model.name.as_str(),
+            version: model.version,
+            last_inference: model.last_inference_ms,
+            inference_count: model.inference_count,
+            execution_count: model.execution_count,
+            inference_stats: Durations {
+                success: model.success,
+                fail: model.fail,
+                queue: model.queue,
+                compute_input: model.compute_input,
+                compute_infer: model.compute_infer,
+                compute_output: model.compute_output,
+                cache_hit: model.cache_hit,
+                cache_miss: model.cache_miss,
+            },
+            response_stats: BTreeMap::from([(Responses::FIRST, Responses::of(model))]),
+            batch_stats: &model.batches,
+            memory_usage: MemoryUsage::of(model).into_iter().collect(),
+        }
+    }
+}
+
+/// Answers with one model, or with all that the caller may see.
+pub async fn statistics(
+    ctx: &RequestContext<'_>,
+    target: Option<&Target<'_>>,
+) -> Result<HttpResponse, Rejection> {
+    let params = match target {
+        None => StatisticsParams::default(),
+        Some(target) => {
+            let models = ctx.cluster().models();
+            let model = models::find(&models, &target.model, target.version.as_deref())?;
+            let version = target.version.is_some().then_some(model.version);
+            StatisticsParams { model: Some(model.name.clone()), version }
+        }
+    };
+    let _permit = ctx.enter()?;
+    let deadline = ctx.deadline(None);
+    let result = in_time(deadline, ctx.cluster().statistics(params, deadline)).await?;
+    let is_seen =
+        |model: &&ModelStatistics| ctx.may(Permission::Statistics, Some(model.name.as_str())).is_ok();
+    let model_stats = result.models.iter().filter(is_seen).map(Row::from).collect();
+    Ok(HttpResponse::json(StatusCode::OK, &Statistics { model_stats }))
+}

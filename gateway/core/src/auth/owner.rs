@@ -1,0 +1,41 @@
+//! Whose a job is, and who may see it.
+
+use std::net::Ipv4Addr;
+
+use lineside_jobs::Owner;
+use lineside_wire::Role;
+
+use super::{Caller, Who};
+use crate::limit::ClientKey;
+
+impl Caller {
+    /// A caller without a connection of its own, who was authenticated and charged before: the owner of a job that runs,
+    /// or the client of another gateway.
+    pub fn internal(who: Who) -> Self {
+        Self { address: Ipv4Addr::LOCALHOST.into(), who, charged: ClientKey::Paid, is_peer: false }
+    }
+
+    /// Whose the jobs are that it hands in.
+    pub fn owner(&self) -> Owner {
+        match &self.who {
+            Who::Anonymous => Owner::Anybody,
+            Who::Key(key) => Owner::Key(*key.id),
+            Who::Certificate(peer) => Owner::Certificate(peer.node),
+            Who::Internal { owner, .. } => *owner,
+        }
+    }
+
+    /// Whether it looks after the cluster, and sees everybody's jobs: an admin, or a member, which has them on its disk.
+    pub fn is_operator(&self) -> bool {
+        match &self.who {
+            Who::Anonymous | Who::Key(_) => false,
+            Who::Certificate(peer) => peer.role != Role::Client,
+            Who::Internal { is_operator, .. } => *is_operator,
+        }
+    }
+
+    /// Whether it may see a job of this owner.
+    pub fn sees(&self, owner: Owner) -> bool {
+        self.is_operator() || self.owner() == owner
+    }
+}

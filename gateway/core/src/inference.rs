@@ -1,0 +1,282 @@
+//! The inference service: the one way from a protocol to a model.
+//!
+//! ```text
+//! protocol ─► Envelope + request ─► permission ─► model ─► rate limit ─► permit ─► context, deadline ─► Cluster
+//! ```
+//!
+//! A protocol decodes its request, names the caller, and encodes what comes back. Everything between happens here, in one
+//! order: for tensors ([`Inference::infer`]), tasks ([`Inference::run_task`]) and generations ([`Inference::generate`]).
+
+mod conversation;
+mod generation;
+mod options;
+mod task;
+
+use std::{sync::Arc, time::Duration};
+
+use lineside_client::{CallError, InferCall, InferReply};
+use lineside_wire::{CallContext, Executed, Fault, FaultCode, InferParams, NodeId, PayloadBuilder};
+use tokio::time::{Instant, timeout_at};
+
+use crate::{
+    auth::{Caller, Cost, Permission},
+    body::Reservation,
+    errors::{Rejection, call_fault, known_so_far, shown_name},
+    explain::Flight,
+    gateway::Gateway,
+    limit::{Allowances, RateLimited},
+    metrics::Outcome,
+    request_context::RequestState,
+    shared::{GRACE, Permit, Shared, has_run, shorter, spread},
+};
+pub(crate) use conversation::Conversations;
+pub use generation::{FinishedGeneration, Generation, GenerationRequest, Generations, LanguageModel};
+pub use options::{GenerationOptions, Prompt, Stops};
+pub use task::{TaskInput, TaskResponse};
+
+/// The parts of a request that its transport supplies: headers, metadata, or the head of a frame.
+#[derive(Clone, Debug)]
+pub struct Envelope {
+    pub arrived: Instant,
+    /// The timeout that the client names outside the body.
+    pub timeout: Option<Duration>,
+    /// Replaces the gateway's default and maximum for a job, whose client does not wait.
+    pub job_timeout: Option<Duration>,
+    /// The deadline of the stream that carries the request.
+    pub stream_deadline: Option<Instant>,
+    /// Trace and affinity; over QUIC the whole context of the call.
+    pub context: CallContext,
+    /// Calls that the protocol has not charged yet: a further message of a stream is one.
+    pub unpaid_calls: u32,
+    /// Bytes that the protocol has not charged yet.
+    pub unpaid_bytes: u64,
+    /// Whether the model's rate limit was charged before the body was read, because the path names the model.
+    pub is_model_paid: bool,
+    /// Whether the protocol holds a permit for the request already, to bound the work of decoding it.
+    pub has_permit: bool,
+}
+
+impl Envelope {
+    /// An envelope with nothing but a time of arrival and a timeout, whose call is paid.
+    pub fn new(arrived: Instant, timeout: Option<Duration>) -> Self {
+        Self {
+            arrived,
+            timeout,
+            job_timeout: None,
+            stream_deadline: None,
+            context: CallContext::default(),
+            unpaid_calls: 0,
+            unpaid_bytes: 0,
+            is_model_paid: false,
+            has_permit: false,
+        }
+    }
+
+    /// Returns the request's deadline. `timeout` is the one that its body names.
+    pub fn deadline(&self, shared: &Shared, timeout: Option<Duration>) -> Instant {
+        if let Some(job_timeout) = self.job_timeout {
+            return self.arrived + timeout.map_or(job_timeout, |timeout| timeout.min(job_timeout));
+        }
+        let deadline = shared.deadline(self.arrived, shorter(self.timeout, timeout));
+        self.stream_deadline.map_or(deadline, |latest| latest.min(deadline))
+    }
+}
+
+/// Tensors for a model, with the scheduling options of the request's body.
+#[derive(Debug)]
+pub struct TensorRequest {
+    pub params: InferParams,
+    pub payload: PayloadBuilder,
+    pub timeout: Option<Duration>,
+    /// 1 is the highest; 0 is the model's default.
+    pub priority: u8,
+    /// Calls of one session go to one node.
+    pub session: Option<String>,
+    /// Takes precedence over the envelope's.
+    pub affinity: Option<String>,
+}
+
+impl TensorRequest {
+    /// A request without options of its own.
+    pub const fn new(params: InferParams, payload: PayloadBuilder) -> Self {
+        Self { params, payload, timeout: None, priority: 0, session: None, affinity: None }
+    }
+}
+
+/// Why an inference has no response.
+#[derive(Debug)]
+pub struct InferenceError {
+    pub fault: Fault,
+    /// The rate limit that rejected it.
+    limit: Option<&'static str>,
+    /// The last node and the number of attempts, if the cluster was called.
+    call: Option<(Option<NodeId>, u8)>,
+}
+
+impl InferenceError {
+    pub(crate) fn of_call(error: &CallError, fault: Fault) -> Self {
+        Self { fault, limit: None, call: Some((error.node(), error.attempts())) }
+    }
+
+    /// Returns the attempts, or `None` if the gateway rejected the request itself.
+    pub fn flight(&self) -> Option<Flight> {
+        self.call.map(|(node, attempts)| Flight::failed(node, attempts))
+    }
+}
+
+impl From<Fault> for InferenceError {
+    fn from(fault: Fault) -> Self {
+        Self { fault, limit: None, call: None }
+    }
+}
+
+impl From<RateLimited> for InferenceError {
+    fn from(limited: RateLimited) -> Self {
+        Self { fault: limited.into(), limit: Some(limited.limit.name()), call: None }
+    }
+}
+
+impl From<InferenceError> for Rejection {
+    fn from(InferenceError { fault, limit, call }: InferenceError) -> Self {
+        let (node, attempts) = call.unwrap_or_default();
+        let mut rejection = Self::from(fault);
+        (rejection.limit, rejection.node, rejection.attempts) =
+            (limit, node, (attempts > 0).then_some(attempts));
+        rejection
+    }
+}
+
+/// The inference service, bound to one request.
+pub struct Inference<'a> {
+    gateway: &'a Arc<Gateway>,
+    caller: &'a Caller,
+    pub envelope: Envelope,
+    /// Of an HTTP request, whose response tells what is left of the limits, and which is counted by its model.
+    state: Option<&'a mut RequestState>,
+}
+
+impl<'a> Inference<'a> {
+    /// Binds the service to a request whose caller is authenticated.
+    pub const fn new(gateway: &'a Arc<Gateway>, caller: &'a Caller, envelope: Envelope) -> Self {
+        Self { gateway, caller, envelope, state: None }
+    }
+
+    pub(crate) fn over_http(self, state: &'a mut RequestState) -> Self {
+        Self { state: Some(state), ..self }
+    }
+
+    /// Runs a model on tensors. The reservation covers the response's tensors.
+    ///
+    /// # Errors
+    /// The gateway rejects the request, or the call fails.
+    pub async fn infer(
+        mut self,
+        request: TensorRequest,
+    ) -> Result<(InferReply, Reservation), InferenceError> {
+        let model = request.params.model.as_str();
+        self.authorize(Some(model))?;
+        self.charge(model, 1)?;
+        self.call(request).await
+    }
+
+    fn authorize(&self, model: Option<&str>) -> Result<(), Fault> {
+        if let (Some(state), Some(model)) = (&self.state, model) {
+            state.model.get_or_init(|| shown_name(model));
+        }
+        self.gateway.shared.may(self.caller, Permission::Infer, model)
+    }
+
+    /// Charges a request that holds this many `items`, such as texts to embed. The first is the request's own call.
+    fn charge(&mut self, model: &str, items: u32) -> Result<(), RateLimited> {
+        let Envelope { unpaid_calls, unpaid_bytes: bytes, is_model_paid, .. } = self.envelope;
+        let calls = unpaid_calls.saturating_add(items.saturating_sub(1));
+        if is_model_paid && calls == 0 && bytes == 0 {
+            return Ok(());
+        }
+        let cost = Cost { calls, bytes, model: (!is_model_paid).then_some(model) };
+        let mut unreported = Allowances::default();
+        let left = self.state.as_mut().map_or(&mut unreported, |state| &mut state.left);
+        self.gateway.shared.charge(&*self.gateway.cluster, self.caller, cost, left)
+    }
+
+    /// Takes the context out of the envelope. `affinity` is the body's.
+    fn context(&mut self, affinity: Option<String>) -> CallContext {
+        let mut context = std::mem::take(&mut self.envelope.context);
+        context.affinity = self.gateway.shared.affinity(self.caller, affinity.or(context.affinity));
+        context
+    }
+
+    /// Calls the cluster under a permit, and counts the outcome.
+    async fn call(mut self, request: TensorRequest) -> Result<(InferReply, Reservation), InferenceError> {
+        let Gateway { cluster, shared, .. } = &**self.gateway;
+        let _permit = permit(shared, self.caller, self.envelope.has_permit)?;
+        let TensorRequest { params, payload, timeout, priority, session, affinity } = request;
+        let mut context = self.context(affinity);
+        if priority != 0 {
+            context.priority = priority;
+        }
+        context.session = session.or(context.session);
+        let deadline = self.envelope.deadline(shared, timeout);
+        let model = params.model.clone();
+        let span = shared.trace_call(model.as_str(), &mut context);
+        let begun = Instant::now();
+        let _pending = shared.metrics.pending(&model);
+        // The pool keeps the deadline. The grace only makes sure that no bug there holds a client for ever.
+        let reply =
+            timeout_at(deadline + GRACE, cluster.infer(InferCall { params, payload, deadline, context }));
+        match reply.await.unwrap_or(Err(CallError::Late { attempts: 0, executed: Executed::Maybe })) {
+            Ok(reply) => {
+                let report = &reply.report;
+                if let Some(span) = span {
+                    shared.traced_answer(span, report);
+                }
+                match shared.bodies.reserve(reply.payload.len()).map_err(has_run) {
+                    Ok(room) => {
+                        shared.metrics.inferred(Some(&model), Outcome::Answered(report, begun.elapsed()));
+                        Ok((reply, room))
+                    }
+                    Err(fault) => {
+                        shared.metrics.inferred(Some(&model), Outcome::Failed(fault.code, report.attempts));
+                        Err(InferenceError {
+                            fault,
+                            limit: None,
+                            call: Some((Some(report.node), report.attempts)),
+                        })
+                    }
+                }
+            }
+            Err(error) => {
+                let fault = failure(self.gateway, &error);
+                if let Some(span) = span {
+                    shared.traced_failure(span, &error, &fault);
+                }
+                let outcome = Outcome::Failed(fault.code, error.attempts());
+                shared.metrics.inferred(is_known(&error).then_some(&model), outcome);
+                tracing::debug!(%model, code = fault.code.name(), %error, "an inference failed");
+                Err(InferenceError::of_call(&error, fault))
+            }
+        }
+    }
+}
+
+fn permit(shared: &Arc<Shared>, caller: &Caller, has_permit: bool) -> Result<Option<Permit>, Fault> {
+    (!has_permit).then(|| shared.enter(caller.charged)).transpose()
+}
+
+/// Returns the fault that a client gets for a failed call.
+fn failure(Gateway { cluster, .. }: &Gateway, error: &CallError) -> Fault {
+    let mut fault = known_so_far(&**cluster, call_fault(error, || cluster.models()));
+    // Clients that were rejected together do not come back together.
+    fault.retry_after_ms = fault.retry_after_ms.map(|wait| spread(wait, rand::random()));
+    fault
+}
+
+/// Whether a failure shows that the cluster has the model. A name that it does not have never becomes a label.
+fn is_known(error: &CallError) -> bool {
+    match error {
+        CallError::UnknownModel { .. } | CallError::UnknownVersion { .. } => false,
+        CallError::NoNode { .. } | CallError::AllBusy { .. } | CallError::Lost { .. } => true,
+        CallError::Late { attempts, .. } => *attempts > 0,
+        CallError::Refused { fault, .. } => fault.code != FaultCode::ModelNotFound,
+    }
+}

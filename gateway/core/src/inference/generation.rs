@@ -1,0 +1,386 @@
+//! Generations by language models, whatever protocol asks for them.
+//!
+//! ```text
+//! options + prompt ─► GenerationRequest ─► a node, first the one with the conversation's KV cache ─► Generation, token by token
+//! ```
+//!
+//! The timeout counts until the first token, and then from each token to the next: nobody knows the length of a completion
+//! beforehand, and `max_tokens` bounds it.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use lineside_client::{TextCall, TextStream};
+use lineside_wire::{
+    CallContext, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, LoadReport, ModelInfo,
+    ModelName, ModelState, ModelVersion, NodeId, RunReport, TextModel, ToolCall,
+};
+use tokio::time::Instant;
+
+use super::{
+    Envelope, Inference, InferenceError,
+    conversation::Conversation,
+    failure, is_known,
+    options::{Document, GenerationOptions, Prompt},
+    permit,
+};
+use crate::{
+    auth::Caller,
+    explain::Flight,
+    gateway::Gateway,
+    metrics::{Outcome, Pending},
+    models,
+    shared::{Permit, Shared, shorter},
+};
+
+/// A language model that was found for a request, and that the caller may use.
+pub struct LanguageModel {
+    pub name: ModelName,
+    pub version: ModelVersion,
+    /// Unless the client named a version the node chooses: the gateway's list may be a moment old.
+    is_version_named: bool,
+    pub capabilities: TextModel,
+}
+
+/// A generation that is ready to be sent.
+pub struct GenerationRequest {
+    params: GenerateParams,
+    prompt: Bytes,
+    conversation: Option<Conversation>,
+    /// Whether the answer must keep to something that only some nodes can.
+    has_schema: bool,
+    /// Texts that a node writes at once.
+    rows: u32,
+}
+
+/// Finds the language model that is meant: without a name, the only one that there is.
+///
+/// # Errors
+/// There is none, or there are several, or it is no language model.
+fn find<'a>(
+    models: &'a [ModelInfo],
+    name: Option<&str>,
+    version: Option<&str>,
+) -> Result<(&'a ModelInfo, TextModel), Fault> {
+    let text = |model: &'a ModelInfo| Some((model, model.engine.as_ref()?.text?));
+    let mut names: Vec<&str> = models.iter().filter_map(text).map(|(model, _)| model.name.as_str()).collect();
+    names.dedup();
+    let name = match (name, &names[..]) {
+        (Some(name), _) => name,
+        (None, [only]) => only,
+        (None, []) => {
+            let text = "no node serves a language model: docs/guides/language-models.md tells how to get one";
+            return Err(Fault::new(FaultCode::ModelNotFound, text));
+        }
+        (None, several) => {
+            let text = format!("there are several language models: name one of {}", several.join(", "));
+            return Err(Fault::new(FaultCode::InvalidParams, text));
+        }
+    };
+    let model = models::find(models, name, version)?;
+    if model.state != ModelState::Ready && !models::takes_requests(model) {
+        return Err(models::not_ready(model));
+    }
+    text(model).ok_or_else(|| {
+        let there = match &names[..] {
+            [] => "there is none here".to_owned(),
+            names => format!("here there are {}", names.join(", ")),
+        };
+        let text = format!("{name} is no language model, and writes no texts; {there}");
+        Fault::new(FaultCode::InvalidParams, text)
+    })
+}
+
+impl GenerationRequest {
+    /// A text by this model.
+    ///
+    /// # Errors
+    /// What is wrong with the options or the prompt.
+    pub fn new(
+        model: &LanguageModel,
+        options: &GenerationOptions,
+        prompt: &Prompt<'_>,
+    ) -> Result<Self, Fault> {
+        let version = model.is_version_named.then_some(model.version);
+        let document = Document::new(prompt, options);
+        let params = options.params(model.name.clone(), version)?;
+        let params = GenerateParams { tool_calls: document.has_tools(), ..params };
+        let conversation = prompt.messages().and_then(|messages| Conversation::of(&model.name, messages));
+        let has_schema = document.has_schema();
+        Ok(Self { params, prompt: document.json(), conversation, has_schema, rows: model.capabilities.rows })
+    }
+
+    /// One that a program has put together, whose prompt is behind its params.
+    pub fn forwarded(params: GenerateParams, prompt: Bytes, models: &[ModelInfo]) -> Self {
+        // What cannot be read, the node will tell.
+        let document = serde_json::from_slice::<Document<'_>>(&prompt).unwrap_or_default();
+        let conversation =
+            document.messages.and_then(|messages| Conversation::of(&params.model, messages.get()));
+        let has_schema = document.has_schema();
+        let rows = find(models, Some(params.model.as_str()), None).map_or(0, |(_, text)| text.rows);
+        Self { params, prompt, conversation, has_schema, rows }
+    }
+
+    /// The same once more, as another of several answers.
+    pub fn another(&self, number: u32) -> Self {
+        let seed = self.params.seed.map(|seed| seed.wrapping_add(number.into()));
+        Self {
+            params: GenerateParams { seed, ..self.params.clone() },
+            prompt: self.prompt.clone(),
+            conversation: self.conversation.clone(),
+            has_schema: self.has_schema,
+            rows: self.rows,
+        }
+    }
+}
+
+/// A running generation. Dropping it cancels it.
+pub struct Generation {
+    stream: TextStream,
+    shared: Arc<Shared>,
+    model: ModelName,
+    begun: Instant,
+    /// The answer so far, where a conversation may go on from it.
+    conversation: Option<(Conversation, String)>,
+    _permit: Option<Permit>,
+    _pending: Pending,
+}
+
+impl Inference<'_> {
+    /// Finds the language model that a request names; without a name, the only one that the caller sees.
+    ///
+    /// # Errors
+    /// The caller may not use it, there is none or there are several, or it is no language model.
+    pub fn language_model(&self, name: Option<&str>, version: Option<&str>) -> Result<LanguageModel, Fault> {
+        self.language_model_among(self.gateway.cluster.models(), name, version)
+    }
+
+    /// As [`Self::language_model`], in a list that the protocol has already.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn language_model_among(
+        &self,
+        models: Arc<[ModelInfo]>,
+        name: Option<&str>,
+        version: Option<&str>,
+    ) -> Result<LanguageModel, Fault> {
+        self.authorize(name)?;
+        let models = self.caller.visible_models(models);
+        let (model, capabilities) = find(&models, name, version)?;
+        let is_version_named = version.is_some();
+        Ok(LanguageModel { name: model.name.clone(), version: model.version, is_version_named, capabilities })
+    }
+
+    /// Starts one generation, and waits for its first token.
+    ///
+    /// # Errors
+    /// The gateway rejects the request, or no node begins it.
+    pub async fn generate(self, request: GenerationRequest) -> Result<Generation, InferenceError> {
+        self.generations(&request.params.model, 1)?.start(request).await
+    }
+
+    /// Admits a request for `count` generations, which the protocol starts as it sees fit.
+    ///
+    /// # Errors
+    /// The caller may not use the model, or is over a rate limit.
+    pub fn generations(mut self, model: &ModelName, count: u32) -> Result<Generations, InferenceError> {
+        self.authorize(Some(model.as_str()))?;
+        self.charge(model.as_str(), count)?;
+        let Envelope { timeout, stream_deadline, has_permit, .. } = self.envelope;
+        let left = stream_deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        Ok(Generations {
+            gateway: Arc::clone(self.gateway),
+            caller: self.caller.clone(),
+            has_permit,
+            timeout: shorter(timeout, left),
+            context: self.context(None),
+        })
+    }
+}
+
+/// The generations of an admitted request. It can outlive the request's handler.
+pub struct Generations {
+    gateway: Arc<Gateway>,
+    caller: Caller,
+    has_permit: bool,
+    timeout: Option<Duration>,
+    context: CallContext,
+}
+
+impl Generations {
+    /// Starts a generation under a permit of its own, and waits for its first token. Unless the request names a timeout,
+    /// the wait grows with the prefill.
+    ///
+    /// # Errors
+    /// The gateway is full, or no node begins it.
+    pub async fn start(&self, request: GenerationRequest) -> Result<Generation, InferenceError> {
+        let Gateway { cluster, shared, .. } = &*self.gateway;
+        let permit = permit(shared, &self.caller, self.has_permit)?;
+        let GenerationRequest { params, prompt, conversation, has_schema, rows } = request;
+        let (timeout, mut context) = (self.timeout, self.context.clone());
+        let config = shared.config();
+        let patience = timeout.unwrap_or(config.deadline).min(config.deadline_max);
+        drop(config);
+        let model = params.model.clone();
+        let pending = shared.metrics.pending(&model);
+        let known = conversation.as_ref().and_then(|conversation| shared.conversations.find(conversation));
+        let known_at = known.map(|node| (node, rows));
+        let begun = Instant::now();
+        let span = shared.trace_call(model.as_str(), &mut context);
+        let call = TextCall {
+            params,
+            prompt,
+            patience,
+            waits_for_reading: timeout.is_none(),
+            context,
+            known_at,
+            has_schema,
+        };
+        match cluster.generate(call).await {
+            Ok(stream) => {
+                // Until its first token: how long it becomes is its reader's affair, too.
+                if let Some(span) = span {
+                    shared.traced_text(span, stream.node, stream.attempts);
+                }
+                Ok(Generation {
+                    stream,
+                    shared: Arc::clone(shared),
+                    model,
+                    begun,
+                    conversation: conversation.map(|conversation| (conversation, String::new())),
+                    _permit: permit,
+                    _pending: pending,
+                })
+            }
+            Err(error) => {
+                let fault = failure(&self.gateway, &error);
+                if let Some(span) = span {
+                    shared.traced_failure(span, &error, &fault);
+                }
+                shared.metrics.inferred(
+                    is_known(&error).then_some(&model),
+                    Outcome::Failed(fault.code, error.attempts()),
+                );
+                tracing::debug!(%model, code = fault.code.name(), %error, "a generation did not start");
+                Err(InferenceError::of_call(&error, fault))
+            }
+        }
+    }
+}
+
+impl Generation {
+    /// Who writes it.
+    pub fn node(&self) -> NodeId {
+        self.stream.node
+    }
+
+    /// Tries until its first token.
+    pub fn attempts(&self) -> u8 {
+        self.stream.attempts
+    }
+
+    /// Returns the attempts until its first token, for the request log.
+    pub fn flight(&self) -> Flight {
+        Flight::failed(Some(self.stream.node), self.stream.attempts)
+    }
+
+    /// The next item; `None` behind the last.
+    ///
+    /// # Errors
+    /// Why it does not come to its end. Nothing comes after an error.
+    pub async fn next(&mut self) -> Result<Option<GeneratedItem>, Fault> {
+        match self.stream.next().await {
+            Ok(Some(item)) => {
+                if let Some((_, answer)) = &mut self.conversation {
+                    answer.push_str(&item.text);
+                }
+                if item.end.is_some() {
+                    self.ended();
+                }
+                Ok(Some(item))
+            }
+            Ok(None) => Ok(None),
+            Err(error) => {
+                let fault = error.fault();
+                let outcome = Outcome::Failed(fault.code, self.stream.attempts);
+                self.shared.metrics.inferred(Some(&self.model), outcome);
+                Err(fault)
+            }
+        }
+    }
+
+    /// All of it.
+    ///
+    /// # Errors
+    /// Why it did not come to its end.
+    pub async fn whole(mut self) -> Result<FinishedGeneration, Fault> {
+        let mut whole = FinishedGeneration::default();
+        while let Some(item) = self.next().await? {
+            whole.text.push_str(&item.text);
+            whole.tool_calls.extend_from_slice(&item.tool_calls);
+            if let Some(end) = item.end {
+                whole.end = Some(end);
+            } else {
+                whole.tokens.push(item);
+            }
+        }
+        Ok(whole)
+    }
+
+    fn ended(&mut self) {
+        if let Some((conversation, answer)) = self.conversation.take() {
+            self.shared.conversations.remember(conversation.with(&answer), self.stream.node);
+        }
+        let whole = self.begun.elapsed();
+        let report = RunReport {
+            node: self.stream.node,
+            load: LoadReport::default(),
+            queue_us: 0,
+            run_us: u64::try_from(whole.as_micros()).unwrap_or(u64::MAX),
+            attempts: self.stream.attempts,
+            batch: 1,
+        };
+        self.shared.metrics.inferred(Some(&self.model), Outcome::Answered(&report, whole));
+    }
+}
+
+/// A generation that has finished.
+#[derive(Default)]
+pub struct FinishedGeneration {
+    pub text: String,
+    /// The tools that the model calls.
+    pub tool_calls: Vec<ToolCall>,
+    /// Its tokens, in their order.
+    pub tokens: Vec<GeneratedItem>,
+    /// Why it ended; a text without an end is an error before this is made.
+    pub end: Option<GeneratedEnd>,
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::{EngineInfo, testing};
+
+    use super::*;
+
+    fn model(name: &str, is_text: bool) -> ModelInfo {
+        let text = is_text.then_some(TextModel { context: 100, rows: 8, ..TextModel::default() });
+        let engine = Some(Box::new(EngineInfo { text, ..EngineInfo::default() }));
+        ModelInfo { engine, ..testing::model(name, ModelState::Ready) }
+    }
+
+    #[test]
+    fn the_only_language_model_needs_no_name() {
+        let models = [model("add", false), model("talk", true)];
+        assert_eq!(find(&models, None, None).unwrap().0.name.as_str(), "talk");
+        let fault = find(&models, Some("add"), None).unwrap_err();
+        assert!(
+            fault.message.contains("add is no language model") && fault.message.contains("talk"),
+            "{fault}"
+        );
+        assert_eq!(find(&models[..1], None, None).unwrap_err().code, FaultCode::ModelNotFound);
+        assert_eq!(find(&models, Some("sing"), None).unwrap_err().code, FaultCode::ModelNotFound);
+        let two = [model("sing", true), model("talk", true)];
+        assert!(find(&two, None, None).unwrap_err().message.contains("sing, talk"));
+    }
+}

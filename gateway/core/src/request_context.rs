@@ -1,0 +1,173 @@
+//! One HTTP request on its way to a handler: headers, body, caller, timeout.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::{HeaderValue, request::Parts};
+use lineside_wire::{CallContext, Fault, ModelInfo};
+use tokio::time::Instant;
+
+use crate::{
+    auth::{Caller, Cost, Origin, Permission},
+    body::{self, BodyLimits, InBody, Reservation},
+    cluster::Cluster,
+    codec, encoding,
+    errors::{Rejection, shown_name},
+    gateway::Gateway,
+    headers,
+    inference::{Envelope, Inference},
+    limit::Allowances,
+    models,
+    route::Target,
+    shared::{Permit, Shared},
+    shared_memory::Access,
+};
+
+/// What handlers learn of a request, and the router needs for its response.
+pub struct RequestState {
+    pub id: HeaderValue,
+    pub arrived: Instant,
+    /// The model that its path or its body names.
+    pub model: OnceLock<String>,
+    /// What is left of the limits that the request was charged to.
+    pub left: Allowances,
+    /// Whether the next request on the connection can be read.
+    pub body_read: bool,
+    /// Whether nobody can say where that next request begins.
+    pub broken: bool,
+}
+
+/// An authenticated request. Handlers read its body, call a service, and return a response.
+pub struct RequestContext<'a> {
+    pub gateway: &'a Arc<Gateway>,
+    pub state: &'a mut RequestState,
+    pub head: Parts,
+    pub body: &'a mut InBody,
+    /// Where its connection comes from.
+    pub origin: &'a Origin,
+    pub caller: &'a Caller,
+    /// The timeout that the headers name.
+    pub timeout: Option<Duration>,
+    /// Set when a job runs: the longest time that it may take.
+    pub job_timeout: Option<Duration>,
+    /// Whether the model in the path has been charged.
+    pub is_model_paid: bool,
+}
+
+impl<'a> RequestContext<'a> {
+    pub fn cluster(&self) -> &dyn Cluster {
+        &*self.gateway.cluster
+    }
+
+    /// The models of the cluster, of which this one has its whole description.
+    pub async fn described(&self, target: &Target<'_>) -> Arc<[ModelInfo]> {
+        models::described(self.cluster(), &target.model, target.version.as_deref(), self.deadline(None)).await
+    }
+
+    pub fn shared(&self) -> &Arc<Shared> {
+        &self.gateway.shared
+    }
+
+    /// When the request's head was there.
+    pub fn arrived(&self) -> Instant {
+        self.state.arrived
+    }
+
+    /// When it must be answered, where its body names `timeout` too.
+    pub fn deadline(&self, timeout: Option<Duration>) -> Instant {
+        let envelope =
+            Envelope { job_timeout: self.job_timeout, ..Envelope::new(self.state.arrived, self.timeout) };
+        envelope.deadline(&self.gateway.shared, timeout)
+    }
+
+    /// Returns the inference service for this request.
+    ///
+    /// # Errors
+    /// The affinity header is invalid.
+    pub fn inference(&mut self) -> Result<Inference<'_>, Rejection> {
+        let envelope = self.envelope()?;
+        Ok(Inference::new(self.gateway, self.caller, envelope).over_http(self.state))
+    }
+
+    /// As [`Self::inference`], and frees the headers: they are slices of the connection's read buffer, which hyper reuses
+    /// once nobody holds it.
+    ///
+    /// # Errors
+    /// The affinity header is invalid.
+    pub fn into_inference(self) -> Result<Inference<'a>, Rejection> {
+        let envelope = self.envelope()?;
+        Ok(Inference::new(self.gateway, self.caller, envelope).over_http(self.state))
+    }
+
+    fn envelope(&self) -> Result<Envelope, Rejection> {
+        let (traceparent, affinity) =
+            (headers::traceparent(&self.head.headers), headers::affinity(&self.head.headers)?);
+        Ok(Envelope {
+            context: CallContext { traceparent, affinity, ..CallContext::default() },
+            job_timeout: self.job_timeout,
+            is_model_paid: self.is_model_paid,
+            ..Envelope::new(self.state.arrived, self.timeout)
+        })
+    }
+
+    /// Reads the body, unless the gateway is full anyway, and charges its bytes. Compressed ones are unpacked.
+    pub async fn body(&mut self) -> Result<(Bytes, Reservation), Rejection> {
+        let packed = codec::of_request(&self.head.headers)?;
+        self.gateway.shared.has_room(self.caller.charged)?;
+        let config = self.gateway.shared.config();
+        let limits = BodyLimits {
+            bytes_max: config.body_bytes_max,
+            idle_max: config.body_idle_max,
+            deadline: self.deadline(None),
+            is_named: self.timeout.is_some(),
+        };
+        drop(config);
+        let room = &self.gateway.shared.bodies;
+        let collected = match packed {
+            None => body::collect(self.body, limits, room, headers::tensors_at(&self.head.headers)).await,
+            Some(encoding) => Box::pin(codec::collect(self.body, encoding, limits, room)).await,
+        };
+        (self.state.body_read, self.state.broken) = (collected.is_ok(), collected.is_err());
+        let (bytes, room) = collected?;
+        let cost = Cost { calls: 0, bytes: bytes.len() as u64, model: None };
+        self.gateway.shared.charge(&*self.gateway.cluster, self.caller, cost, &mut self.state.left)?;
+        Ok((bytes, room))
+    }
+
+    /// The same of a body that is JSON and nothing else, whichever encoding it came in.
+    pub async fn json(&mut self) -> Result<(Bytes, Reservation), Rejection> {
+        let (bytes, mut room) = self.body().await?;
+        Ok((encoding::utf8(bytes, &mut room)?, room))
+    }
+
+    /// Takes a permit for this request.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn enter(&self) -> Result<Permit, Fault> {
+        self.gateway.shared.enter(self.caller.charged)
+    }
+
+    /// Whether the caller may do this.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED`.
+    pub fn may(&self, permission: Permission, model: Option<&str>) -> Result<(), Fault> {
+        if let Some(model) = model {
+            let _the_first_stays = self.state.model.set(shown_name(model));
+        }
+        self.gateway.shared.may(self.caller, permission, model)
+    }
+
+    /// What the request may take of shared memory.
+    pub fn shared_memory(&self) -> Access {
+        // It runs later, and from this machine, wherever it came from.
+        if self.job_timeout.is_some() {
+            return Err("shared memory is not supported in jobs: send the tensor with the request");
+        }
+        self.gateway.shared.shared_memory(self.origin.address, &self.head.headers)
+    }
+}

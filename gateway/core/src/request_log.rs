@@ -1,0 +1,115 @@
+//! Inferences that are no HTTP requests of their own: messages of a WebSocket or a gRPC stream, entries of a batch, calls
+//! over QUIC. They are among the last requests and in traces like all others.
+
+use http::StatusCode;
+use lineside_wire::{Fault, FaultCode};
+use tokio::time::Instant;
+
+use crate::{
+    errors::{self, Rejection, shown_name},
+    explain::Flight,
+    metrics::CLIENT_GONE,
+    recent::Record,
+    shared::Shared,
+    trace::RequestSpan,
+};
+
+/// One inference, from its arrival to its answer. Dropped before its end, it leaves nothing.
+pub struct LoggedRequest {
+    id: String,
+    route: &'static str,
+    arrived: Instant,
+    model: Option<String>,
+    /// What is known of its tries.
+    pub flight: Option<Flight>,
+    span: Option<RequestSpan>,
+}
+
+/// What became of a request, in the words of HTTP whatever its protocol.
+pub struct RequestOutcome<'a> {
+    pub status: u16,
+    pub code: Option<&'static str>,
+    pub message: Option<&'a str>,
+}
+
+impl RequestOutcome<'_> {
+    pub const fn well(status: StatusCode) -> Self {
+        Self { status: status.as_u16(), code: None, message: None }
+    }
+}
+
+impl<'a> From<&'a Fault> for RequestOutcome<'a> {
+    fn from(fault: &'a Fault) -> Self {
+        let status = errors::status(fault.code).as_u16();
+        Self { status, code: Some(fault.code.name()), message: Some(&fault.message) }
+    }
+}
+
+impl<'a> From<&'a Rejection> for RequestOutcome<'a> {
+    fn from(rejection: &'a Rejection) -> Self {
+        let status = rejection.status.as_u16();
+        Self { status, code: Some(rejection.name()), message: Some(rejection.message()) }
+    }
+}
+
+impl LoggedRequest {
+    /// `id` is what its client can find it by.
+    pub const fn new(id: String, route: &'static str, arrived: Instant) -> Self {
+        Self { id, route, arrived, model: None, flight: None, span: None }
+    }
+
+    /// Its model, as the client wrote it.
+    pub fn is_for(&mut self, model: &str) {
+        self.model = Some(shown_name(model));
+    }
+
+    /// Takes it into its caller's trace; gives the `traceparent` for what it asks of nodes.
+    pub fn trace(&mut self, shared: &Shared, mut traceparent: Option<String>) -> Option<String> {
+        self.span = shared.trace_request(&mut traceparent);
+        traceparent
+    }
+
+    /// Counts the response for its model.
+    pub fn count(&self, shared: &Shared, ended: &RequestOutcome<'_>) {
+        // A request that its client cancelled says nothing about the model.
+        let is_cancelled = ended.status == CLIENT_GONE || ended.code == Some(FaultCode::Cancelled.name());
+        let Some(model) = self.model.as_deref().filter(|_| !is_cancelled) else { return };
+        // Only a model that exists is routed to a node.
+        let exists = || ended.status < 400 || self.flight.is_some_and(|flight| flight.node.is_some());
+        shared.metrics.responded(model, self.route, ended.status, exists);
+    }
+
+    /// It is answered.
+    pub fn end(self, shared: &Shared, ended: &RequestOutcome<'_>) {
+        self.count(shared, ended);
+        let Self { id, route, arrived, model, flight, span } = self;
+        shared.note(ended.status < 400, span.as_ref(), || {
+            Record::new(shared, (id, route, arrived), model, flight, ended)
+        });
+    }
+
+    /// The same for what ended like this.
+    pub fn end_as<T>(self, shared: &Shared, outcome: Result<T, &Fault>) {
+        self.end(
+            shared,
+            &outcome.map_or_else(RequestOutcome::from, |_| RequestOutcome::well(StatusCode::OK)),
+        );
+    }
+}
+
+impl Shared {
+    /// Writes down what became of a request, as far as somebody may look for it.
+    pub fn note(&self, is_good: bool, span: Option<&RequestSpan>, record: impl FnOnce() -> Record) {
+        let is_shown = self.recent.wants(is_good);
+        if !is_shown && span.is_none() {
+            return;
+        }
+        let record = record();
+        if let Some(span) = span {
+            self.traced_request(span, &record);
+        }
+        if is_shown {
+            self.recent.add(record);
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Language models over gRPC, as Triton's have it: `text_input` in, `text_output` out. A unary call gets the whole text, a
+//! stream a message for each token.
+
+use bytes::Bytes;
+use lineside_gateway_core::{
+    auth::Caller,
+    errors::invalid,
+    inference::{Generation, GenerationOptions, GenerationRequest, Inference, InferenceError, Prompt},
+    shared::shorter,
+};
+use lineside_wire::{Datatype, Fault, ModelVersion, Parameter, Parameters, bytes_elements, bytes_tensor};
+use serde_json::value::to_raw_value;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::{
+    call_state::{CallState, Message},
+    generated::inference::{ModelInferRequest, ModelInferResponse, model_infer_response::InferOutputTensor},
+    request::{self, DecodedRequest, parameter},
+};
+
+/// The input that a language model takes, and the output that it gives.
+const INPUT: &str = "text_input";
+const OUTPUT: &str = "text_output";
+
+/// Asks for tokens one by one, in models of Triton's; here the method says so.
+const STREAM: &str = "stream";
+
+/// A text on its way, and what its messages say of themselves.
+pub(super) struct StreamedText {
+    pub(super) text: Generation,
+    pub(super) head: TextHead,
+}
+
+#[derive(Clone)]
+pub(super) struct TextHead {
+    id: String,
+    model: String,
+    version: ModelVersion,
+}
+
+impl TextHead {
+    /// A message with this piece of the text.
+    pub(super) fn message(&self, text: &str, is_last: bool) -> ModelInferResponse {
+        let bytes = bytes_tensor([text.as_bytes()]).map(Bytes::from).unwrap_or_default();
+        let output = InferOutputTensor {
+            name: OUTPUT.to_owned(),
+            datatype: Datatype::Bytes.as_str().to_owned(),
+            shape: vec![1],
+            ..InferOutputTensor::default()
+        };
+        let last = ("triton_final_response".to_owned(), parameter(Parameter::Bool(is_last)));
+        ModelInferResponse {
+            model_name: self.model.clone(),
+            model_version: self.version.to_string(),
+            id: self.id.clone(),
+            parameters: [last].into(),
+            outputs: vec![output],
+            raw_output_contents: vec![bytes],
+        }
+    }
+}
+
+impl CallState {
+    /// Whether a request is for a language model.
+    pub(super) fn is_for_text(&self, request: &ModelInferRequest) -> bool {
+        let models = self.cluster().models();
+        models.iter().any(|model| {
+            model.name.as_str() == request.model_name
+                && model.engine.as_ref().is_some_and(|engine| engine.text.is_some())
+        })
+    }
+
+    /// Begins a text, for which `calls` are charged. `latest` is the end of the stream that it is part of.
+    pub(super) async fn generate(
+        &self,
+        message: Message,
+        caller: &Caller,
+        calls: u32,
+        latest: Option<Instant>,
+    ) -> Result<StreamedText, Status> {
+        let (mut logged, envelope) = self.begin(&message, calls, latest);
+        let started = self.start(Inference::new(&self.gateway, caller, envelope), message).await;
+        let started = started.map_err(|error| self.failed(&mut logged, error));
+        if let Ok(started) = &started {
+            self.note_tries(&mut logged, started.text.flight());
+        }
+        self.end_logged(logged, &started);
+        started
+    }
+
+    async fn start(
+        &self,
+        mut inference: Inference<'_>,
+        message: Message,
+    ) -> Result<StreamedText, InferenceError> {
+        let decoded = request::read(message.request, &self.memory)?;
+        let (timeout, affinity) = decoded.scheduling();
+        let envelope = &mut inference.envelope;
+        envelope.timeout = shorter(envelope.timeout, timeout);
+        envelope.context.affinity = affinity.or(envelope.context.affinity.take());
+        let (request, head) = Self::text_request(&inference, decoded)?;
+        drop(message.room);
+        Ok(StreamedText { text: inference.generate(request).await?, head })
+    }
+
+    fn text_request(
+        inference: &Inference<'_>,
+        decoded: DecodedRequest,
+    ) -> Result<(GenerationRequest, TextHead), Fault> {
+        let (id, params, payload) = decoded.into_parts();
+        let version = params.version.map(|version| version.to_string());
+        let model = inference.language_model(Some(params.model.as_str()), version.as_deref())?;
+        let inputs: Vec<_> = params.inputs.iter().filter(|input| input.name != STREAM).collect();
+        let [input] = inputs[..] else {
+            return Err(invalid(format!("{} takes one input, {INPUT}", params.model)));
+        };
+        let at = params.inputs.iter().take_while(|other| other.name != input.name).count();
+        let bytes = payload.get(at).cloned().unwrap_or_default();
+        let elements = (input.name == INPUT && input.datatype == Datatype::Bytes)
+            .then(|| bytes_elements(&bytes, input.shape.iter().product()));
+        let text = match elements {
+            Some(Ok(elements)) if elements.len() == 1 => std::str::from_utf8(elements[0]).ok(),
+            _ => None,
+        };
+        let wanted = || invalid(format!("{INPUT} must be one element of BYTES, a text in UTF-8"));
+        let prompt = to_raw_value(text.ok_or_else(wanted)?).expect("a text is JSON");
+        let options = options(&params.parameters)?;
+        let head = TextHead { id, model: params.model.as_str().to_owned(), version: model.version };
+        let request = GenerationRequest::new(&model, &options, &Prompt::Text { prompt: &prompt })?;
+        Ok((request, head))
+    }
+}
+
+fn options(parameters: &Parameters) -> Result<GenerationOptions, Fault> {
+    let json = serde_json::to_vec(parameters).expect("numbers and texts are JSON");
+    GenerationOptions::parse(&json).map_err(|error| invalid(format!("the parameters: {error}")))
+}

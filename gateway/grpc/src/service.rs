@@ -1,0 +1,275 @@
+//! The Open Inference Protocol's service: each method asks the cluster what the REST form asks it.
+
+use std::sync::Arc;
+
+use lineside_gateway_api::{
+    oip::{EXTENSIONS, ModelMetadata},
+    rest::{self, IndexRow, LogSettings, ModelConfig, Outcome},
+};
+use lineside_gateway_core::{
+    auth::Permission,
+    cluster::Change,
+    errors::{excerpt, invalid},
+    models::{described, find, takes_requests},
+    shared::in_time,
+    shared_memory::{RegionStatus, Regions, Registration, served},
+};
+use lineside_wire::{ChangeParams, Fault, FaultCode, ModelInfo, StatisticsParams};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::{
+    call_state::CallState,
+    generated::inference::{grpc_inference_service_server::GrpcInferenceService, *},
+    models, request, status,
+    stream::{self, Answers},
+};
+
+/// The service for one call.
+pub(super) struct Inference(pub(super) Arc<CallState>);
+
+/// What a method gives.
+type Answered<T> = Result<Response<T>, Status>;
+
+/// What is not served, with the reason.
+fn not_served<T>(why: &str) -> Answered<T> {
+    Err(status::of_fault(Fault::new(FaultCode::MethodNotFound, why)))
+}
+
+const NO_CUDA_MEMORY: &str = "shared memory of CUDA is not served: send tensors in the message";
+
+/// A version as a request gives it: empty is none.
+fn named(version: &str) -> Option<&str> {
+    (!version.is_empty()).then_some(version)
+}
+
+impl Inference {
+    /// The models of the cluster, of which this one has its whole description.
+    async fn described(&self, name: &str, version: &str) -> Arc<[ModelInfo]> {
+        described(self.0.cluster(), name, named(version), self.0.deadline()).await
+    }
+
+    /// The regions of shared memory, for who may use them.
+    fn regions(&self) -> Result<&Regions, Status> {
+        self.0.may(Permission::Infer, None)?;
+        served(&self.0.memory).map(Arc::as_ref).map_err(status::of_fault)
+    }
+
+    async fn change(&self, change: Change, name: &str) -> Result<(), Status> {
+        let state = &self.0;
+        let permission = match change {
+            Change::Load => Permission::Load,
+            Change::Unload => Permission::Unload,
+        };
+        state.may(permission, Some(name))?;
+        let (model, _) = request::target(name, "").map_err(status::of_fault)?;
+        let params = ChangeParams { model, version: None, nodes: Vec::new() };
+        let _permit = state.shared().enter(state.client()).map_err(status::of_fault)?;
+        let deadline = state.change_deadline();
+        let changed = in_time(deadline, state.cluster().change(change, params, deadline)).await;
+        let result = changed.map_err(status::of_fault)?;
+        match rest::outcome(change, name, &result).map_err(status::of_fault)? {
+            Outcome::Done => Ok(()),
+            // It may have begun on some: another try does no harm, but will fail likewise until somebody looks.
+            Outcome::Failed { error, executed } => Err(status::of_change(&error, executed)),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl GrpcInferenceService for Inference {
+    async fn server_live(&self, _: Request<ServerLiveRequest>) -> Answered<ServerLiveResponse> {
+        Ok(Response::new(ServerLiveResponse { live: true }))
+    }
+
+    async fn server_ready(&self, _: Request<ServerReadyRequest>) -> Answered<ServerReadyResponse> {
+        let ready = self.0.shared().ready(self.0.cluster()).is_ok();
+        Ok(Response::new(ServerReadyResponse { ready }))
+    }
+
+    async fn model_ready(&self, request: Request<ModelReadyRequest>) -> Answered<ModelReadyResponse> {
+        let ModelReadyRequest { name, version } = request.into_inner();
+        self.0.may(Permission::Models, Some(&name))?;
+        let models = self.0.cluster().models();
+        // Clients ask this of models that are still to come: that is no error.
+        let found = find(&models, &name, named(&version));
+        let ready = found.is_ok_and(takes_requests);
+        Ok(Response::new(ModelReadyResponse { ready }))
+    }
+
+    async fn server_metadata(&self, _: Request<ServerMetadataRequest>) -> Answered<ServerMetadataResponse> {
+        Ok(Response::new(ServerMetadataResponse {
+            name: "lineside".to_owned(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            extensions: EXTENSIONS.iter().map(|extension| (*extension).to_owned()).collect(),
+        }))
+    }
+
+    async fn model_metadata(
+        &self,
+        request: Request<ModelMetadataRequest>,
+    ) -> Answered<ModelMetadataResponse> {
+        let ModelMetadataRequest { name, version } = request.into_inner();
+        self.0.may(Permission::Models, Some(&name))?;
+        let models = self.described(&name, &version).await;
+        let model = find(&models, &name, named(&version)).map_err(status::of_fault)?;
+        let metadata = ModelMetadata::of(model, &models).map_err(status::of_fault)?;
+        Ok(Response::new(models::metadata(&metadata)))
+    }
+
+    async fn model_infer(&self, request: Request<ModelInferRequest>) -> Answered<ModelInferResponse> {
+        self.0.infer(request.into_inner()).await
+    }
+
+    type ModelStreamInferStream = Answers;
+
+    async fn model_stream_infer(&self, request: Request<Streaming<ModelInferRequest>>) -> Answered<Answers> {
+        let (metadata, _, requests) = request.into_parts();
+        Ok(Response::new(stream::open(Arc::clone(&self.0), metadata.into_headers(), requests)))
+    }
+
+    async fn model_config(&self, request: Request<ModelConfigRequest>) -> Answered<ModelConfigResponse> {
+        let ModelConfigRequest { name, version } = request.into_inner();
+        self.0.may(Permission::Models, Some(&name))?;
+        let models = self.described(&name, &version).await;
+        let model = find(&models, &name, named(&version)).map_err(status::of_fault)?;
+        Ok(Response::new(ModelConfigResponse { config: Some(models::config(ModelConfig::of(model))) }))
+    }
+
+    async fn model_statistics(
+        &self,
+        request: Request<ModelStatisticsRequest>,
+    ) -> Answered<ModelStatisticsResponse> {
+        let state = &self.0;
+        let ModelStatisticsRequest { name, version } = request.into_inner();
+        let asked = (!name.is_empty()).then_some(name.as_str());
+        state.may(Permission::Statistics, asked)?;
+        let mut params = StatisticsParams::default();
+        if let Some(name) = asked {
+            find(&state.cluster().models(), name, named(&version)).map_err(status::of_fault)?;
+            let (model, version) = request::target(name, &version).map_err(status::of_fault)?;
+            params = StatisticsParams { model: Some(model), version };
+        }
+        let _permit = state.shared().enter(state.client()).map_err(status::of_fault)?;
+        let deadline = state.deadline();
+        let counted = in_time(deadline, state.cluster().statistics(params, deadline)).await;
+        let counted = counted.map_err(status::of_fault)?;
+        let is_seen = |model: &ModelStatistics| state.may(Permission::Statistics, Some(&model.name)).is_ok();
+        let model_stats = counted.models.into_iter().map(models::statistics).filter(is_seen).collect();
+        Ok(Response::new(ModelStatisticsResponse { model_stats }))
+    }
+
+    async fn repository_index(
+        &self,
+        request: Request<RepositoryIndexRequest>,
+    ) -> Answered<RepositoryIndexResponse> {
+        let state = &self.0;
+        let models = self.0.cluster().models();
+        state.may(Permission::Models, None)?;
+        let is_seen = |row: &IndexRow<'_>| state.may(Permission::Models, Some(row.name)).is_ok();
+        let rows = rest::index(&models, request.get_ref().ready).filter(is_seen);
+        let models = rows.map(|row| models::index_row(&row)).collect();
+        Ok(Response::new(RepositoryIndexResponse { models }))
+    }
+
+    async fn repository_model_load(
+        &self,
+        request: Request<RepositoryModelLoadRequest>,
+    ) -> Answered<RepositoryModelLoadResponse> {
+        let RepositoryModelLoadRequest { model_name, parameters, .. } = request.into_inner();
+        if let Some(name) = parameters.keys().next() {
+            let text = "settings and files come from the nodes' repositories: a load takes no parameters";
+            return Err(status::of_fault(invalid(format!("the parameter {:?}: {text}", excerpt(name)))));
+        }
+        self.change(Change::Load, &model_name).await?;
+        Ok(Response::new(RepositoryModelLoadResponse {}))
+    }
+
+    async fn repository_model_unload(
+        &self,
+        request: Request<RepositoryModelUnloadRequest>,
+    ) -> Answered<RepositoryModelUnloadResponse> {
+        // No model depends on another here, so `unload_dependents` has nothing to say.
+        self.change(Change::Unload, &request.get_ref().model_name).await?;
+        Ok(Response::new(RepositoryModelUnloadResponse {}))
+    }
+
+    async fn system_shared_memory_status(
+        &self,
+        request: Request<SystemSharedMemoryStatusRequest>,
+    ) -> Answered<SystemSharedMemoryStatusResponse> {
+        let SystemSharedMemoryStatusRequest { name } = request.into_inner();
+        let regions = self.regions()?.status(named(&name)).map_err(status::of_fault)?;
+        let told = |RegionStatus { name, key, offset, byte_size }| {
+            let region = system_shared_memory_status_response::RegionStatus {
+                name: name.clone(),
+                key,
+                offset,
+                byte_size,
+            };
+            (name, region)
+        };
+        let regions = regions.into_iter().map(told).collect();
+        Ok(Response::new(SystemSharedMemoryStatusResponse { regions }))
+    }
+
+    async fn system_shared_memory_register(
+        &self,
+        request: Request<SystemSharedMemoryRegisterRequest>,
+    ) -> Answered<SystemSharedMemoryRegisterResponse> {
+        let SystemSharedMemoryRegisterRequest { name, key, offset, byte_size } = request.into_inner();
+        let registration = Registration { key, offset, byte_size };
+        self.regions()?.register(&name, &registration).map_err(status::of_fault)?;
+        Ok(Response::new(SystemSharedMemoryRegisterResponse {}))
+    }
+
+    async fn system_shared_memory_unregister(
+        &self,
+        request: Request<SystemSharedMemoryUnregisterRequest>,
+    ) -> Answered<SystemSharedMemoryUnregisterResponse> {
+        self.regions()?.unregister(named(&request.into_inner().name));
+        Ok(Response::new(SystemSharedMemoryUnregisterResponse {}))
+    }
+
+    async fn cuda_shared_memory_status(
+        &self,
+        _: Request<CudaSharedMemoryStatusRequest>,
+    ) -> Answered<CudaSharedMemoryStatusResponse> {
+        not_served(NO_CUDA_MEMORY)
+    }
+
+    async fn cuda_shared_memory_register(
+        &self,
+        _: Request<CudaSharedMemoryRegisterRequest>,
+    ) -> Answered<CudaSharedMemoryRegisterResponse> {
+        not_served(NO_CUDA_MEMORY)
+    }
+
+    async fn cuda_shared_memory_unregister(
+        &self,
+        _: Request<CudaSharedMemoryUnregisterRequest>,
+    ) -> Answered<CudaSharedMemoryUnregisterResponse> {
+        not_served(NO_CUDA_MEMORY)
+    }
+
+    async fn trace_setting(&self, _: Request<TraceSettingRequest>) -> Answered<TraceSettingResponse> {
+        not_served(
+            "traces have no settings: send a W3C `traceparent` with a call, and it goes on to the node",
+        )
+    }
+
+    async fn log_settings(&self, request: Request<LogSettingsRequest>) -> Answered<LogSettingsResponse> {
+        let state = &self.0;
+        let LogSettingsRequest { settings } = request.into_inner();
+        let Some(control) = state.cluster().log() else {
+            return not_served("the log of this gateway cannot be changed while it runs");
+        };
+        if !settings.is_empty() {
+            state.may(Permission::Logging, None)?;
+            let change = models::log_change(settings).map_err(status::of_fault)?;
+            let directives = change.apply(&control.level()).map_err(|why| status::of_fault(invalid(why)))?;
+            control.set_level(&directives).map_err(|why| status::of_fault(invalid(why)))?;
+        }
+        let settings = models::log_settings(&LogSettings::of(&control.level()));
+        Ok(Response::new(LogSettingsResponse { settings }))
+    }
+}

@@ -1,0 +1,221 @@
+//! Batches, as OpenAI's clients know them: many requests in one file, each of which becomes a job.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::StatusCode;
+use lineside_gateway_core::{
+    encoding,
+    errors::{Rejection, invalid},
+    request_context::RequestContext,
+    response::HttpResponse,
+    worker_pool,
+};
+use lineside_jobs::{
+    Document, Job, JobId, Kind, NewDocument, NewJob, Page, Position, Status, StoreError, UnixMs,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json, value::RawValue};
+
+use crate::{
+    JobService, Jobs,
+    batch_results::ResultFile,
+    files::{self, BATCH, found, seconds},
+    now,
+    service::gone,
+    submit::{self, Scope, refused},
+};
+
+/// Requests in one batch, as OpenAI has it.
+const PARTS_MAX: usize = 50_000;
+
+/// Jobs of a batch that are stored, or read, at one time.
+const STEP: u32 = 512;
+
+/// What is kept of a batch.
+#[derive(Serialize, Deserialize)]
+struct BatchHead {
+    endpoint: String,
+    input_file_id: String,
+    metadata: Value,
+    /// Its requests, also those whose answers are deleted.
+    total: u64,
+}
+
+/// The body of `POST /v1/batches`.
+#[derive(Deserialize, JsonSchema)]
+pub struct NewBatch {
+    /// The file with the requests, a line each.
+    input_file_id: String,
+    /// The path that they are for; each line has its own.
+    endpoint: String,
+    #[serde(default)]
+    metadata: Value,
+}
+
+/// One line of its file.
+#[derive(Deserialize)]
+struct Line {
+    custom_id: String,
+    url: String,
+    body: Box<RawValue>,
+}
+
+/// `POST /v1/batches`.
+pub(super) async fn create(
+    ctx: &mut RequestContext<'_>,
+    service: &JobService,
+) -> Result<HttpResponse, Rejection> {
+    let jobs = service.local()?;
+    let (body, _room) = ctx.json().await?;
+    let new: NewBatch = serde_json::from_slice(&body)
+        .map_err(|error| encoding::or_encoding(&body, invalid(format!("the body is no batch: {error}"))))?;
+    let lines = files::read(service, "input_file_id", &new.input_file_id).await?;
+    let room = ctx.shared().bodies.reserve(lines.len())?;
+    let number = rand::random();
+    let scope = Scope::of(service.gateway.as_ref(), &service.caller);
+    let parts = worker_pool::run(lines.len(), move || parts(&scope, &lines, number)).await?;
+    let NewBatch { input_file_id, endpoint, metadata } = new;
+    let head = BatchHead { endpoint, input_file_id, metadata, total: parts.len() as u64 };
+    let document = NewDocument {
+        kind: Kind::Batch,
+        owner: ctx.caller.owner(),
+        head: serde_json::to_string(&head).expect("texts and numbers"),
+        body: Bytes::new(),
+        // It goes with the last of its jobs.
+        expires_at: UnixMs::MAX,
+        number: Some(number),
+    };
+    let store = Arc::clone(jobs);
+    // On its own: a client that hangs up in the middle leaves a whole batch, and not half of one.
+    let taking = ctx.gateway.sockets.spawn(async move {
+        let _room = room;
+        take(&store, parts, document).await
+    });
+    let ended = |_| StoreError::Broken("this gateway ends".to_owned());
+    let document = taking.await.map_err(ended).flatten().map_err(refused)?;
+    Ok(HttpResponse::json(StatusCode::OK, &batch(jobs, &document).await?))
+}
+
+/// Stores all jobs of a batch, or none. Its document comes last: without one, a restart cancels the jobs.
+async fn take(jobs: &Jobs, parts: Vec<NewJob>, document: NewDocument) -> Result<Document, StoreError> {
+    let mut taken = Vec::new();
+    let submitted = submit_all(jobs, parts, &mut taken).await;
+    let kept = match submitted {
+        Ok(()) => jobs.store.keep(document, now()).await,
+        Err(error) => Err(error),
+    };
+    if kept.is_err() {
+        // The caller is told of the first error.
+        drop(cancel_all(jobs, &taken).await);
+    }
+    kept
+}
+
+/// Stores jobs until one is refused, and notes those that were taken.
+async fn submit_all(jobs: &Jobs, parts: Vec<NewJob>, taken: &mut Vec<JobId>) -> Result<(), StoreError> {
+    let mut parts = parts.into_iter().peekable();
+    let mut outcome = Ok(());
+    while outcome.is_ok() && parts.peek().is_some() {
+        let step = parts.by_ref().take(STEP as usize).map(|job| jobs.store.submit(job, now()));
+        for job in join_all(step).await {
+            match job {
+                Ok(job) => taken.push(job.id),
+                Err(error) => outcome = Err(error),
+            }
+        }
+    }
+    outcome
+}
+
+async fn cancel_all(jobs: &Jobs, ids: &[JobId]) -> Result<(), StoreError> {
+    for step in ids.chunks(STEP as usize) {
+        let canceled = join_all(step.iter().map(|id| jobs.store.cancel(*id, now()))).await;
+        canceled.into_iter().collect::<Result<Vec<_>, _>>()?;
+    }
+    Ok(())
+}
+
+/// The jobs that the lines of a file are.
+fn parts(scope: &Scope, lines: &[u8], batch: u64) -> Result<Vec<NewJob>, Rejection> {
+    let mut names = BTreeSet::new();
+    let mut parts = Vec::new();
+    for (at, line) in
+        lines.split(|byte| *byte == b'\n').enumerate().filter(|(_, line)| !line.trim_ascii().is_empty())
+    {
+        let wrong = |why: &dyn std::fmt::Display| {
+            Rejection::bad_request(format!("line {} of the file: {why}", at + 1))
+        };
+        let Line { custom_id, url, body } = serde_json::from_slice(line).map_err(|error| wrong(&error))?;
+        if parts.len() == PARTS_MAX {
+            return Err(wrong(&format!("a batch has at most {PARTS_MAX} requests")));
+        }
+        if !names.insert(custom_id.clone()) {
+            return Err(wrong(&format!("custom_id {custom_id:?} is there twice")));
+        }
+        let job = submit::part(scope, &url, &body).map_err(|rejection| wrong(&rejection.message()))?;
+        parts.push(NewJob { part_of: Some((batch, custom_id)), ..job });
+    }
+    if parts.is_empty() { Err(Rejection::bad_request("the file has no requests")) } else { Ok(parts) }
+}
+
+/// A batch in OpenAI's form.
+pub(super) async fn batch(jobs: &Jobs, document: &Document) -> Result<Value, Rejection> {
+    let counts = jobs.store.counts(document.id.number).await.map_err(refused)?;
+    let count = |wanted: &[Status]| -> u64 {
+        counts.iter().filter(|(status, _)| wanted.contains(status)).map(|(_, count)| count).sum()
+    };
+    let answered = count(&[Status::Succeeded]);
+    let failed = count(&[Status::Failed]);
+    let canceled = count(&[Status::Canceled]);
+    let open = count(&[Status::Delayed, Status::Waiting, Status::Running]);
+    let status = match (open, canceled) {
+        (0, 0) => "completed",
+        (0, _) => "cancelled",
+        (_, 0) => "in_progress",
+        _ => "cancelling",
+    };
+    let head: BatchHead = serde_json::from_str(&document.head).map_err(|_| gone())?;
+    let made = |count: u64, which: ResultFile| (open == 0 && count > 0).then(|| which.file(document.id));
+    let created_at = seconds(document.created_at);
+    // Answers are deleted before errors.
+    let completed = head.total.saturating_sub(failed + canceled + open);
+    Ok(json!({
+        "id": format!("{BATCH}{}", document.id), "object": "batch", "endpoint": head.endpoint, "errors": null,
+        "input_file_id": head.input_file_id, "completion_window": "24h", "status": status,
+        "output_file_id": made(answered, ResultFile::Output), "error_file_id": made(failed + canceled, ResultFile::Errors),
+        "created_at": created_at, "created_at_ms": document.created_at, "in_progress_at": created_at,
+        "expires_at": null,
+        "request_counts": {"total": head.total, "completed": completed, "failed": failed},
+        "metadata": head.metadata,
+    }))
+}
+
+/// `GET /v1/batches/{id}` and `POST …/cancel`.
+pub(super) async fn get(service: &JobService, id: JobId, cancels: bool) -> Result<HttpResponse, Rejection> {
+    let jobs = service.local()?;
+    let document = found(service, Kind::Batch, id).await?;
+    if cancels {
+        let open = open(jobs, id).await.map_err(refused)?;
+        cancel_all(jobs, &open).await.map_err(refused)?;
+    }
+    Ok(HttpResponse::json(StatusCode::OK, &batch(jobs, &document).await?))
+}
+
+/// The jobs of a batch that have not ended.
+async fn open(jobs: &Jobs, id: JobId) -> Result<Vec<JobId>, StoreError> {
+    const OPEN: &[Status] = &[Status::Delayed, Status::Waiting, Status::Running];
+    let mut open = Vec::new();
+    let mut behind = None;
+    loop {
+        let page = Page { batch: Some(id.number), behind, only: OPEN, count: STEP, owner: None };
+        let more: Vec<Job> = jobs.store.list(page).await?;
+        behind = more.last().map(Position::of);
+        open.extend(more.iter().map(|job| job.id));
+        if more.len() < STEP as usize {
+            return Ok(open);
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The metrics of job replication and of brokers.
+
+use std::fmt;
+
+use lineside_brokers::BrokerStatus;
+use lineside_jobs::EngineStatus;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric as _},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+    registry::Registry,
+};
+
+use crate::Jobs;
+
+impl Jobs {
+    /// Returns the present metrics.
+    pub fn metrics(&self) -> Registry {
+        registry(self.brokers(), self.engine())
+    }
+}
+
+fn registry(brokers: Vec<BrokerStatus>, engine: Option<EngineStatus>) -> Registry {
+    let mut registry = Registry::default();
+    if let Some(engine) = engine {
+        let help = "Whether jobs are copied to other machines";
+        registry.register("lineside_jobs_copied", help, ConstGauge::new(i64::from(engine.is_up)));
+    }
+    if !brokers.is_empty() {
+        registry.register_collector(Box::new(Snapshot(brokers)));
+    }
+    registry
+}
+
+/// The state of each configured broker.
+#[derive(Debug)]
+struct Snapshot(Vec<BrokerStatus>);
+
+impl Collector for Snapshot {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let help = "Whether messages come from a broker and answers go there";
+        let mut family = encoder.encode_descriptor("lineside_broker_up", help, None, MetricType::Gauge)?;
+        for broker in &self.0 {
+            let up = i64::from(broker.is_connected);
+            ConstGauge::new(up).encode(family.encode_family(&[("broker", broker.name.as_str())])?)?;
+        }
+        let help = "Messages that came from a broker";
+        let mut family =
+            encoder.encode_descriptor("lineside_broker_messages", help, None, MetricType::Counter)?;
+        for broker in &self.0 {
+            for (result, count) in [("taken", broker.taken), ("refused", broker.refused)] {
+                let labels = [("broker", broker.name.as_str()), ("result", result)];
+                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        let help = "Answers that went to a broker";
+        let mut family =
+            encoder.encode_descriptor("lineside_broker_answers", help, None, MetricType::Counter)?;
+        for broker in &self.0 {
+            for (result, count) in [("confirmed", broker.answered), ("unwanted", broker.unwanted)] {
+                let labels = [("broker", broker.name.as_str()), ("result", result)];
+                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replication_and_brokers_have_their_metrics() {
+        let camera = BrokerStatus {
+            name: "camera-4".to_owned(),
+            kind: lineside_brokers::Kind::Folder,
+            model: "surface".to_owned(),
+            is_connected: true,
+            problem: None,
+            taken: 3,
+            refused: 1,
+            answered: 2,
+            unwanted: 0,
+        };
+        let engine = EngineStatus { is_up: true, ..EngineStatus::default() };
+        let mut text = String::new();
+        prometheus_client::encoding::text::encode(&mut text, &registry(vec![camera], Some(engine))).unwrap();
+        for line in [
+            "lineside_jobs_copied 1",
+            "lineside_broker_up{broker=\"camera-4\"} 1",
+            "lineside_broker_messages_total{broker=\"camera-4\",result=\"refused\"} 1",
+            "lineside_broker_answers_total{broker=\"camera-4\",result=\"confirmed\"} 2",
+        ] {
+            assert!(text.lines().any(|there| there == line), "no {line} in\n{text}");
+        }
+    }
+}

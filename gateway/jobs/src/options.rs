@@ -1,0 +1,226 @@
+//! What the head of a request says of its job. Pure.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use lineside_gateway_core::{errors::Rejection, rfc3339};
+use lineside_jobs::UnixMs;
+
+const PREFER: HeaderName = HeaderName::from_static("prefer");
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+const CANCEL_AFTER: HeaderName = HeaderName::from_static("cancel-after");
+const NOT_BEFORE: HeaderName = HeaderName::from_static("not-before");
+const PRIORITY: HeaderName = HeaderName::from_static("x-priority");
+const WEBHOOK: HeaderName = HeaderName::from_static("webhook");
+const WEBHOOK_EVENTS: HeaderName = HeaderName::from_static("webhook-events-filter");
+
+/// Tells a client that its wish for a job was followed (RFC 7240).
+pub(super) const APPLIED: (HeaderName, HeaderValue) =
+    (HeaderName::from_static("preference-applied"), HeaderValue::from_static("respond-async"));
+
+/// Longest time that an answer is held for a job that may end meanwhile.
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Longest name that a caller gives a request.
+pub(super) const KEY_BYTES_MAX: usize = 255;
+
+/// The header `Prefer` (RFC 7240), as far as it is about jobs. What it does not say, or what is none, is no error: it is a
+/// preference.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Preference {
+    /// `respond-async`.
+    pub(super) is_async: bool,
+    /// `wait=5`, in seconds; without a number as long as may be.
+    pub(super) wait: Option<Duration>,
+}
+
+impl Preference {
+    pub(super) fn of(headers: &HeaderMap) -> Self {
+        let mut preference = Self::default();
+        let lists = headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
+        for one in lists.flat_map(|list| list.split(',')) {
+            let one = one.split(';').next().unwrap_or_default();
+            let (name, value) = one.split_once('=').map_or((one, None), |(name, value)| (name, Some(value)));
+            match name.trim().to_ascii_lowercase().as_str() {
+                "respond-async" => preference.is_async = true,
+                "wait" => {
+                    let seconds = value.map(|value| value.trim().trim_matches('"').parse().ok());
+                    let wait = seconds.unwrap_or(Some(WAIT_MAX.as_secs())).map(Duration::from_secs);
+                    preference.wait = preference.wait.or(wait.map(|wait| wait.min(WAIT_MAX)));
+                }
+                _ => {}
+            }
+        }
+        preference
+    }
+}
+
+/// What else the head of a request says of its job. Any job can have it; only some bodies have a place for it.
+#[derive(Debug, Default)]
+pub(super) struct JobHeaders {
+    /// `Idempotency-Key`.
+    pub(super) idempotency_key: Option<String>,
+    /// `Cancel-After`: after how long it is cancelled, if it has not ended.
+    pub(super) cancel_after: Option<Duration>,
+    /// `Not-Before`: it does not run before.
+    pub(super) scheduled_at: Option<UnixMs>,
+    /// `X-Priority`: 1 is the highest, as in mails.
+    pub(super) priority: Option<u8>,
+    /// `Webhook`: who is told of it.
+    pub(super) webhook: Option<String>,
+    /// `Webhook-Events-Filter`: of what.
+    pub(super) webhook_events: Option<Vec<String>>,
+}
+
+impl JobHeaders {
+    /// # Errors
+    /// One of them is there, and none; the text says which.
+    pub(super) fn of(headers: &HeaderMap) -> Result<Self, Rejection> {
+        let text =
+            |name: &HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or_default().trim());
+        let priority = text(&PRIORITY).map(|text| {
+            let priority = text.parse().ok().filter(|priority| *priority > 0);
+            priority.ok_or_else(|| {
+                Rejection::bad_request("X-Priority must be a number from 1, the highest, to 255")
+            })
+        });
+        Ok(Self {
+            idempotency_key: idempotency_key(headers)?,
+            cancel_after: text(&CANCEL_AFTER).map(|text| duration("Cancel-After", text)).transpose()?,
+            scheduled_at: text(&NOT_BEFORE).map(|text| moment("Not-Before", text)).transpose()?,
+            priority: priority.transpose()?,
+            webhook: text(&WEBHOOK).map(ToOwned::to_owned),
+            webhook_events: text(&WEBHOOK_EVENTS)
+                .map(|events| events.split(',').map(|event| event.trim().to_owned()).collect()),
+        })
+    }
+}
+
+/// A moment such as `2026-12-24T06:00:00Z`; a number alone is seconds since 1970.
+///
+/// # Errors
+/// It is none; the text names what it stands for.
+pub(super) fn moment(what: &str, text: &str) -> Result<UnixMs, Rejection> {
+    let seconds = text.parse::<u32>().ok().map(|seconds| u64::from(seconds) * 1000);
+    seconds.or_else(|| rfc3339::parse(text)).ok_or_else(|| {
+        Rejection::bad_request(format!("{what} must be a moment, for example 2026-12-24T06:00:00Z"))
+    })
+}
+
+/// The name that the caller gives its request, with or without quotes.
+///
+/// # Errors
+/// It is there, and none.
+fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
+    let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
+    let text = value.to_str().unwrap_or_default().trim();
+    let text = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
+    if text.is_empty() || text.len() > KEY_BYTES_MAX {
+        let text = format!("Idempotency-Key must be a text of 1 to {KEY_BYTES_MAX} visible ASCII characters");
+        return Err(Rejection::bad_request(text));
+    }
+    Ok(Some(text.to_owned()))
+}
+
+/// A time such as `90s`, `6m` or `1h30m`; a number alone is seconds.
+///
+/// # Errors
+/// It is none; the text names what it stands for.
+pub(super) fn duration(what: &str, text: &str) -> Result<Duration, Rejection> {
+    let read = || {
+        let mut rest = text.trim();
+        if let Ok(seconds) = rest.parse::<u32>() {
+            return Some(Duration::from_secs(seconds.into()));
+        }
+        let mut sum = Duration::ZERO;
+        while !rest.is_empty() {
+            let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+            let number: u32 = rest[..digits].parse().ok()?;
+            let letters = rest[digits..].bytes().take_while(u8::is_ascii_alphabetic).count();
+            let unit = match &rest[digits..digits + letters] {
+                "ms" => Duration::from_millis(1),
+                "s" => Duration::from_secs(1),
+                "m" => Duration::from_secs(60),
+                "h" => Duration::from_secs(3600),
+                "d" => Duration::from_secs(86_400),
+                _ => return None,
+            };
+            sum = sum.checked_add(unit.checked_mul(number)?)?;
+            rest = &rest[digits + letters..];
+        }
+        Some(sum)
+    };
+    read()
+        .filter(|time| !time.is_zero())
+        .ok_or_else(|| Rejection::bad_request(format!("{what} must be a time, for example 90s, 6m or 1h30m")))
+}
+
+/// Headers that the answer of a request depends on. None of them says who asks.
+const KEPT: [HeaderName; 6] = [
+    header::CONTENT_TYPE,
+    header::ACCEPT,
+    lineside_gateway_core::headers::JSON_LENGTH,
+    lineside_gateway_core::headers::AFFINITY,
+    HeaderName::from_static("traceparent"),
+    HeaderName::from_static("tracestate"),
+];
+
+/// The headers that are kept with a job.
+pub(super) fn kept(headers: &HeaderMap) -> Vec<(String, String)> {
+    let kept = headers.iter().filter(|(name, _)| KEPT.contains(name));
+    kept.filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned()))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(name: HeaderName, value: &str) -> HeaderMap {
+        HeaderMap::from_iter([(name, HeaderValue::from_str(value).expect("a legal value"))])
+    }
+
+    #[test]
+    fn a_preference_is_read_as_the_standard_writes_it() {
+        let of = |value: &str| {
+            let Preference { is_async, wait } = Preference::of(&headers(PREFER, value));
+            (is_async, wait.map(|wait| wait.as_secs()))
+        };
+        assert_eq!(of("respond-async"), (true, None));
+        assert_eq!(of("Respond-Async, wait=5"), (true, Some(5)));
+        assert_eq!(of("wait=\"7\"; x=1, respond-async; foo"), (true, Some(7)));
+        assert_eq!(of("wait"), (false, Some(60)));
+        assert_eq!(of("wait=3600"), (false, Some(60)));
+        assert_eq!(of("wait=soon, return=minimal"), (false, None));
+    }
+
+    #[test]
+    fn a_name_is_the_same_with_and_without_quotes() {
+        let key = |value: &str| idempotency_key(&headers(IDEMPOTENCY_KEY, value)).ok().flatten();
+        assert_eq!(key("\"part-4711\"").as_deref(), Some("part-4711"));
+        assert_eq!(key("part-4711").as_deref(), Some("part-4711"));
+        assert_eq!((key("\"\""), key(&"x".repeat(256))), (None, None));
+    }
+
+    #[test]
+    fn every_wish_for_a_job_has_a_header() {
+        let of = |name: HeaderName, value: &str| JobHeaders::of(&headers(name, value));
+        let at = of(NOT_BEFORE, "1970-01-01T00:00:07Z").ok().and_then(|headers| headers.scheduled_at);
+        assert_eq!(at, Some(7000));
+        assert_eq!(of(NOT_BEFORE, "7").ok().and_then(|headers| headers.scheduled_at), Some(7000));
+        assert_eq!(of(PRIORITY, "1").ok().and_then(|headers| headers.priority), Some(1));
+        let events = of(WEBHOOK_EVENTS, "start, completed").ok().and_then(|headers| headers.webhook_events);
+        assert_eq!(events, Some(vec!["start".to_owned(), "completed".to_owned()]));
+        for (name, wrong) in [(NOT_BEFORE, "soon"), (PRIORITY, "0"), (PRIORITY, "high"), (CANCEL_AFTER, "")] {
+            assert!(of(name, wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn times_have_units_and_are_not_nothing() {
+        let seconds = |text: &str| duration("it", text).ok().map(|time| time.as_secs());
+        assert_eq!(["90s", "6m", "1h30m", "45"].map(seconds), [Some(90), Some(360), Some(5400), Some(45)]);
+        for wrong in ["", "0s", "soon", "5 m", "-1s", "m", "99999999999999s", "1ä"] {
+            assert_eq!(seconds(wrong), None, "{wrong}");
+        }
+    }
+}

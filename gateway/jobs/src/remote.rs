@@ -1,0 +1,149 @@
+//! Jobs that another member keeps: the id of a job says which.
+
+use std::{borrow::Cow, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::Uri;
+use lineside_gateway_core::{
+    auth::{Caller, Who},
+    errors::{Rejection, invalid},
+    gateway::Gateway,
+    response::HttpResponse,
+    rfc3339,
+    route::{Endpoint, Route},
+};
+use lineside_jobs::{JobId, Owner, Position, UnixMs};
+use lineside_wire::{Fault, JobsAnswer, JobsRequest, NodeId};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use tokio::time::Instant;
+
+use crate::{
+    JobService, Jobs, brokers::BrokerRow, files, options::WAIT_MAX, replicas::EngineRow, request::JobRequest,
+    service,
+};
+
+/// How long another member has for an answer, beside the time that it is asked to wait.
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long one has for its part of a list: who does not answer by then is told as missing.
+const LIST_WITHIN: Duration = Duration::from_secs(3);
+
+/// Returns a request as it travels to another gateway.
+pub(super) fn forwarded(caller: &Caller, request: &JobRequest) -> JobsRequest {
+    let (method, target) = request.to_url();
+    let owner = caller.owner().as_bytes().to_vec();
+    JobsRequest { method: method.to_string(), target, owner, operator: caller.is_operator() }
+}
+
+/// Has the member answer that keeps the job.
+pub(super) async fn pass_on(
+    service: &JobService,
+    member: NodeId,
+    request: &JobRequest,
+) -> Result<HttpResponse, Rejection> {
+    let deadline = Instant::now() + WAIT_MAX + ANSWER_WITHIN;
+    let request = forwarded(&service.caller, request);
+    let (head, body) = service.cluster().pass_on(member, request, deadline).await?;
+    let JobsAnswer { status, headers } = head;
+    service::as_it_was(service.shared(), lineside_jobs::Answer { status, headers, body })
+}
+
+/// What of a list is looked at to bring it into order.
+#[derive(Deserialize)]
+struct Listed<'a> {
+    #[serde(borrow)]
+    id: Cow<'a, str>,
+    /// RFC 3339, or seconds where the next one is there.
+    created_at: serde_json::Value,
+    #[serde(default)]
+    created_at_ms: Option<UnixMs>,
+}
+
+/// What the other gateways have.
+#[derive(Default)]
+pub(super) struct Lists {
+    pub(super) found: Vec<(Position, Box<RawValue>)>,
+    /// The names of those that did not answer.
+    pub(super) missing: Vec<String>,
+    pub(super) brokers: Vec<BrokerRow>,
+    pub(super) engines: Vec<EngineRow>,
+}
+
+/// The lists of the other gateways. Nobody else is asked for a gateway that asks for one itself.
+pub(super) async fn lists(service: &JobService, request: &JobRequest) -> Lists {
+    #[derive(Deserialize)]
+    struct List {
+        #[serde(alias = "data")]
+        results: Vec<Box<RawValue>>,
+        #[serde(default)]
+        brokers: Vec<BrokerRow>,
+        #[serde(default)]
+        engines: Vec<EngineRow>,
+    }
+    let mut lists = Lists::default();
+    if service.is_forwarded {
+        return lists;
+    }
+    let members = service.cluster().members().members;
+    let is_other = |node| Some(node) != service.own();
+    let gateways: Vec<_> = members
+        .into_iter()
+        .filter(|row| is_other(row.node) && row.member.as_ref().is_some_and(|member| member.gateway))
+        .collect();
+    let deadline = Instant::now() + LIST_WITHIN;
+    let request = forwarded(&service.caller, request);
+    let asked = gateways.iter().map(|row| service.cluster().pass_on(row.node, request.clone(), deadline));
+    for (row, answer) in gateways.iter().zip(join_all(asked).await) {
+        let list = answer.ok().filter(|(head, _)| head.status == 200);
+        match list.and_then(|(_, body)| serde_json::from_slice::<List>(&body).ok()) {
+            Some(list) => {
+                let found = list.results.into_iter().filter_map(|job| Some((position(&job)?, job)));
+                lists.found.extend(found);
+                lists.brokers.extend(list.brokers);
+                lists.engines.extend(list.engines);
+            }
+            None => lists.missing.push(row.name.clone()),
+        }
+    }
+    lists
+}
+
+/// Where a job, file or batch stands in a list.
+pub(super) fn position(listed: &RawValue) -> Option<Position> {
+    let Listed { id, created_at, created_at_ms } = serde_json::from_str(listed.get()).ok()?;
+    let id: JobId = files::plain(&id).parse().ok()?;
+    Some(Position::new(created_at_ms.or_else(|| rfc3339::parse(created_at.as_str()?))?, id))
+}
+
+/// Its id.
+pub(super) fn id(listed: &RawValue) -> Option<Cow<'_, str>> {
+    serde_json::from_str(listed.get()).ok().map(|Listed { id, .. }| id)
+}
+
+/// Answers what another gateway passes on.
+///
+/// # Errors
+/// The request is none that a gateway sends.
+pub async fn answer(
+    gateway: &Arc<Gateway>,
+    jobs: Option<&Arc<Jobs>>,
+    request: JobsRequest,
+) -> Result<(JobsAnswer, Bytes), Fault> {
+    let owner = Owner::from_bytes(&request.owner).ok_or_else(|| invalid("owner: it is none"))?;
+    let who = Who::Internal { owner, is_operator: request.operator };
+    let service = JobService { is_forwarded: true, ..JobService::new(gateway, jobs, &Caller::internal(who)) };
+    let unknown = || invalid("target: it is no request that a gateway forwards");
+    let (method, uri) =
+        request.method.parse().ok().zip(request.target.parse::<Uri>().ok()).ok_or_else(unknown)?;
+    let Ok(Endpoint::Jobs(action)) = Route::find(&method, uri.path()).map(|route| route.operation.endpoint)
+    else {
+        return Err(unknown());
+    };
+    let lineside_jobs::Answer { status, headers, body } = match JobRequest::of_url(action, &uri) {
+        Ok(request) => service.fetch(request.ok_or_else(unknown)?).await,
+        Err(rejection) => service::collected(Err(rejection)).await,
+    };
+    Ok((JobsAnswer { status, headers }, body))
+}

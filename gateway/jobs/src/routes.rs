@@ -1,0 +1,55 @@
+//! The job service over HTTP.
+
+use http::StatusCode;
+use lineside_gateway_core::{
+    errors::Rejection,
+    request_context::RequestContext,
+    response::HttpResponse,
+    route::{JobAction, Target},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    JobService, batch_results, batches, events, feed, files,
+    request::{self, FileId, JobRequest},
+    submit,
+};
+
+/// What the caller's webhooks are checked with, in Replicate's form.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "WebhookSecret")]
+pub struct Secret {
+    key: String,
+}
+
+/// Answers a request about jobs, files or batches.
+///
+/// # Errors
+/// The request is invalid, or the service rejects it.
+pub async fn answer(
+    ctx: &mut RequestContext<'_>,
+    service: JobService,
+    action: JobAction,
+    target: Option<&Target<'_>>,
+) -> Result<HttpResponse, Rejection> {
+    match (JobRequest::of_url(action, &ctx.head.uri)?, action) {
+        // A client gets streams. The chunks that they are made of travel between gateways.
+        (Some(JobRequest::Changes(_)), _) => feed::answer(service, events::last_seen(&ctx.head.headers)),
+        (Some(JobRequest::FileContent(file @ FileId { of_batch: Some(_), .. }, None)), _) => {
+            batch_results::whole(service, file).await
+        }
+        (Some(request), _) => service.call(request).await,
+        (None, JobAction::Events) => {
+            let id = request::id(request::name_in(&ctx.head.uri))?;
+            events::answer(service, id, events::last_seen(&ctx.head.headers)).await
+        }
+        (None, JobAction::Create) => submit::create(ctx, &service, target).await,
+        (None, JobAction::CreateFile) => files::create(ctx, service.local()?).await,
+        (None, JobAction::CreateBatch) => batches::create(ctx, &service).await,
+        (None, _) => {
+            let key = service.local()?.secret.of(service.caller.owner());
+            Ok(HttpResponse::json(StatusCode::OK, &Secret { key }))
+        }
+    }
+}

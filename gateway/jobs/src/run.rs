@@ -1,0 +1,251 @@
+//! Runs jobs: on a thread of their own, while the cluster has sessions to spare.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{HeaderName, Response, StatusCode, header};
+use http_body_util::BodyExt as _;
+use hyper::body::Body as _;
+use lineside_gateway_core::{
+    auth::{Caller, Who},
+    body::OutBody,
+    gateway::Gateway,
+    headers,
+};
+use lineside_jobs::{Answer, Job, Outcome, Owner, Request, Runner, Work};
+use tokio::{sync::watch, time::Instant};
+
+use crate::{Jobs, now, webhook};
+
+/// How long a job has started before the balancer shows its call for certain.
+const SHOWN_AFTER: Duration = Duration::from_millis(20);
+
+/// Headers that are about one connection or one moment, and say nothing of a result.
+const OF_THE_MOMENT: [HeaderName; 7] = [
+    header::CONNECTION,
+    header::CONTENT_LENGTH,
+    header::DATE,
+    header::TRANSFER_ENCODING,
+    headers::REQUEST_ID,
+    HeaderName::from_static("ratelimit"),
+    HeaderName::from_static("ratelimit-policy"),
+];
+
+/// One attempt at a job: its stored request, on behalf of its owner.
+pub struct JobRun {
+    pub caller: Caller,
+    pub timeout: Duration,
+    pub request: http::Request<Bytes>,
+}
+
+/// Answers a stored request as its route would. Dropping the future cancels it.
+pub(crate) type Router = Arc<dyn Fn(JobRun) -> BoxFuture<'static, Response<OutBody>> + Send + Sync>;
+
+/// Runs the jobs of this gateway until it leaves.
+pub async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) {
+    let mut keys = gateway.shared.keys_changed.subscribe();
+    // Before that, nobody's key is known to be good.
+    let leaves = tokio::select! {
+        known = keys.wait_for(|changes| *changes > 0) => known.is_err(),
+        () = gateway.leaving.cancelled() => true,
+    };
+    if leaves {
+        return;
+    }
+    gateway.cluster.in_background();
+    if let Some(keeper) = jobs.keeper.get()
+        && let Err(error) = keeper.hold().await
+    {
+        tracing::error!(%error, "jobs may run that others have taken over: their store fails");
+    }
+    let work =
+        JobRuns { gateway: Arc::clone(&gateway), jobs: Arc::clone(&jobs), router, running: Arc::default() };
+    let runner = match Runner::new(Arc::clone(&jobs.store), Arc::new(work)) {
+        Ok(runner) => runner,
+        Err(error) => {
+            return tracing::error!(%error, "jobs are taken and not run: there is no thread for them");
+        }
+    };
+    let (stop, stopped) = watch::channel(false);
+    let out_of_time = async {
+        gateway.leaving.cancelled().await;
+        stop.send_replace(true);
+        let drain_max = gateway.shared.config().drain_max;
+        tokio::time::sleep(drain_max).await;
+    };
+    let revocations = async {
+        loop {
+            cancel_revoked(&gateway, &jobs).await;
+            if keys.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    };
+    let copied = async { jobs.keeper.wait().await.run().await };
+    tokio::select! {
+        () = webhook::tell(&gateway.shared, &jobs) => {}
+        () = runner.run(stopped) => {}
+        () = out_of_time => tracing::warn!("jobs still ran at the end of drain_within: they run again after the next start"),
+        () = revocations => {}
+        () = jobs.brokers.run(&jobs.store, &gateway.leaving) => {}
+        () = copied => {}
+    }
+    if let Some(keeper) = jobs.keeper.get() {
+        keeper.finish().await;
+    }
+}
+
+/// Cancels the jobs of keys that are not valid any more.
+async fn cancel_revoked(gateway: &Gateway, jobs: &Jobs) {
+    let owners = match jobs.store.owners().await {
+        Ok(owners) => owners,
+        Err(error) => {
+            return tracing::warn!(%error, "jobs of revoked keys may wait still: their store does not answer");
+        }
+    };
+    for owner in owners {
+        let Owner::Key(id) = owner else { continue };
+        if gateway.shared.key_of(id).is_some() {
+            continue;
+        }
+        match jobs.store.cancel_all(owner, now()).await {
+            Ok(count) => {
+                tracing::info!(count, "jobs of an API key that is not valid any more were cancelled");
+            }
+            Err(error) => {
+                tracing::warn!(%error, "jobs of a revoked key wait still: their store does not answer");
+            }
+        }
+    }
+}
+
+/// What runs jobs: the gateway's own routes.
+struct JobRuns {
+    gateway: Arc<Gateway>,
+    jobs: Arc<Jobs>,
+    router: Router,
+    running: Arc<Running>,
+}
+
+/// When the jobs began that run.
+#[derive(Default)]
+struct Running {
+    begun: AtomicU64,
+    since: Mutex<BTreeMap<u64, Instant>>,
+}
+
+/// One of them, until it ends.
+struct Run(Arc<Running>, u64);
+
+impl Running {
+    fn begin(self: &Arc<Self>) -> Run {
+        let number = self.begun.fetch_add(1, Ordering::Relaxed);
+        self.since().insert(number, Instant::now());
+        Run(Arc::clone(self), number)
+    }
+
+    fn since(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Instant>> {
+        self.since.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Those whose calls may not be counted yet where free sessions are.
+    fn unseen(&self) -> usize {
+        let now = Instant::now();
+        self.since().values().filter(|since| now < **since + SHOWN_AFTER).count()
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        self.0.since().remove(&self.1);
+    }
+}
+
+impl Work for JobRuns {
+    fn room(&self, model: &str) -> usize {
+        let sessions = self.gateway.cluster.sessions(model);
+        // The last free one is for whoever calls live; where there is only one, a job has it while nobody wants it.
+        let kept = usize::from(sessions.all > 1);
+        sessions.free.saturating_sub(kept + self.running.unseen())
+    }
+
+    fn run(&self, job: &Job, request: Request) -> BoxFuture<'static, Outcome> {
+        let run = self.running.begin();
+        let gateway = Arc::clone(&self.gateway);
+        let jobs = Arc::clone(&self.jobs);
+        let router = Arc::clone(&self.router);
+        let owner = job.owner;
+        Box::pin(async move {
+            let _run = run;
+            let who = match owner {
+                Owner::Key(id) => match gateway.shared.key_of(id) {
+                    Some(key) => Who::Key(key),
+                    None => {
+                        cancel_revoked(&gateway, &jobs).await;
+                        return Outcome::Crowded { retry_after: None };
+                    }
+                },
+                Owner::Anybody | Owner::Certificate(_) => Who::Internal { owner, is_operator: false },
+            };
+            let (caller, timeout) = (Caller::internal(who), jobs.config.load().run_max);
+            let answered = async {
+                stored(router(JobRun { caller, timeout, request: http_request(request)? }).await).await
+            };
+            match answered.await {
+                Ok(answer) => outcome(answer),
+                // Another attempt may be spared it.
+                Err(error) => Outcome::Unlucky { answer: internal_error(&error), retry_after: None },
+            }
+        })
+    }
+}
+
+fn http_request(request: Request) -> Result<http::Request<Bytes>, String> {
+    let Request { method, target, headers, body } = request;
+    let mut builder = http::Request::builder().method(method.as_str()).uri(target);
+    for (name, value) in headers {
+        builder = builder.header(name, value);
+    }
+    builder.body(body).map_err(|error| error.to_string())
+}
+
+/// The response for a bug in the gateway.
+pub(super) fn internal_error(reason: &str) -> Answer {
+    Answer { status: 500, headers: Vec::new(), body: serde_json::json!({"error": reason}).to_string().into() }
+}
+
+/// What an answer means for its job.
+fn outcome(answer: Answer) -> Outcome {
+    let retry_after = answer.headers.iter().find(|(name, _)| header::RETRY_AFTER == **name);
+    let retry_after = retry_after.and_then(|(_, seconds)| seconds.parse().ok()).map(Duration::from_secs);
+    match StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR) {
+        status if status.is_success() => Outcome::Answered(answer),
+        // By the rule of this gateway nothing has run then.
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => Outcome::Crowded { retry_after },
+        StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT | StatusCode::REQUEST_TIMEOUT => {
+            Outcome::Unlucky { answer, retry_after }
+        }
+        _ => Outcome::Refused(answer),
+    }
+}
+
+/// Reads a response to its end, into the form in which it is kept.
+pub(super) async fn stored(response: Response<OutBody>) -> Result<Answer, String> {
+    let (head, mut pieces) = response.into_parts();
+    // Copied, so that each piece gives its share of the memory budget back.
+    let mut body = Vec::with_capacity(usize::try_from(pieces.size_hint().lower()).unwrap_or_default());
+    while let Some(frame) = pieces.frame().await {
+        body.extend_from_slice(&frame.map_err(|error| error.to_string())?.into_data().unwrap_or_default());
+    }
+    let kept = head.headers.iter().filter(|(name, _)| !OF_THE_MOMENT.contains(name));
+    let headers = kept.filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())));
+    Ok(Answer { status: head.status.as_u16(), headers: headers.collect(), body: body.into() })
+}

@@ -1,0 +1,247 @@
+//! The job service: one typed entry for HTTP, JSON-RPC, event streams and other gateways.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use http::{HeaderName, HeaderValue, StatusCode};
+use lineside_gateway_api::openai;
+use lineside_gateway_core::{
+    auth::{Caller, Permission},
+    cluster::Cluster,
+    errors::Rejection,
+    gateway::Gateway,
+    response::HttpResponse,
+    shared::Shared,
+};
+use lineside_jobs::{Job, JobId, Owner, Page, Position, Status};
+use lineside_wire::NodeId;
+use tokio::time::Instant;
+
+use crate::{
+    Jobs, batches, brokers,
+    document::{Prediction, Predictions, revision, status},
+    feed, files, now,
+    remote::{self, Lists},
+    replicas,
+    request::{JobFilter, JobRequest, Watch},
+    run,
+    submit::{self, refused},
+};
+
+/// The jobs of the whole cluster, as one caller may see them.
+#[derive(Clone)]
+pub struct JobService {
+    pub(super) gateway: Arc<Gateway>,
+    /// `None` on a gateway that accepts no jobs. It still answers for those of others.
+    pub(super) jobs: Option<Arc<Jobs>>,
+    pub(super) caller: Caller,
+    /// Whether another gateway asks. It gets what is kept here and nothing else, so no request goes round in a circle.
+    pub(super) is_forwarded: bool,
+}
+
+impl JobService {
+    /// Binds the service to a caller that is authenticated and charged.
+    pub fn new(gateway: &Arc<Gateway>, jobs: Option<&Arc<Jobs>>, caller: &Caller) -> Self {
+        Self {
+            gateway: Arc::clone(gateway),
+            jobs: jobs.cloned(),
+            caller: caller.clone(),
+            is_forwarded: false,
+        }
+    }
+
+    /// Answers a request here, or has the gateway answer that keeps the job.
+    pub(super) async fn call(&self, request: JobRequest) -> Result<HttpResponse, Rejection> {
+        // At each call: a stream outlives the key that opened it.
+        self.shared().may(&self.caller, Permission::Infer, None)?;
+        if let Some(id) = request.id().filter(|id| Some(id.member) != self.own() && !self.is_forwarded) {
+            return match remote::pass_on(self, id.member, &request).await {
+                Err(off) => replicas::answer(self, &request, id, off).await,
+                answered => answered,
+            };
+        }
+        match request {
+            JobRequest::List(filter) => self.list(filter).await,
+            JobRequest::ListDocuments { kind, count, after, cursor } => {
+                files::list(self, kind, count, after, cursor).await
+            }
+            JobRequest::Get(id, _)
+            | JobRequest::Output(id)
+            | JobRequest::Cancel(id)
+            | JobRequest::Retry(id) => self.call_local(&request, id).await,
+            JobRequest::Changes(after) => feed::of_here(self, after).await,
+            JobRequest::GetFile(file) => files::get(self, file).await,
+            JobRequest::FileContent(file, cursor) => files::content(self, file, cursor).await,
+            JobRequest::DeleteFile(file) => files::delete(self, file).await,
+            JobRequest::GetBatch(id) => batches::get(self, id, false).await,
+            JobRequest::CancelBatch(id) => batches::get(self, id, true).await,
+        }
+    }
+
+    /// As [`Self::call`], with the whole response in memory, in the form in which another gateway would send it.
+    ///
+    /// Boxed, because answering one request may take another.
+    pub(super) fn fetch(&self, request: JobRequest) -> BoxFuture<'_, lineside_jobs::Answer> {
+        Box::pin(async { collected(self.call(request).await).await })
+    }
+
+    /// Returns the jobs that are kept here.
+    pub(super) fn local(&self) -> Result<&Arc<Jobs>, Rejection> {
+        self.jobs.as_ref().ok_or_else(|| {
+            let text = "this gateway takes no jobs (jobs.enabled): ask another one";
+            Rejection::new(StatusCode::NOT_IMPLEMENTED, "JOBS_OFF", text)
+        })
+    }
+
+    /// Returns this member's id, if it keeps jobs.
+    pub(super) fn own(&self) -> Option<NodeId> {
+        self.jobs.as_ref().map(|jobs| jobs.member)
+    }
+
+    /// Returns the owner to which lists are limited; `None` for an operator.
+    pub(super) fn visible_owner(&self) -> Option<Owner> {
+        (!self.caller.is_operator()).then(|| self.caller.owner())
+    }
+
+    pub(super) fn shared(&self) -> &Arc<Shared> {
+        &self.gateway.shared
+    }
+
+    pub(super) fn cluster(&self) -> &dyn Cluster {
+        &*self.gateway.cluster
+    }
+
+    /// Answers a request about one job that is kept here under this id.
+    pub(super) async fn call_local(
+        &self,
+        request: &JobRequest,
+        id: JobId,
+    ) -> Result<HttpResponse, Rejection> {
+        let jobs = self.local()?;
+        let job = find(self, jobs, id).await?;
+        let changed = match request {
+            JobRequest::Output(_) => {
+                let answer = jobs.store.answer(job.id).await.map_err(refused)?;
+                return output(self, &job, answer);
+            }
+            JobRequest::Cancel(_) => {
+                // Others may run it since this member was off: whoever does stops it. One that is gone, too, learns of it later.
+                if let Some(keeper) = jobs.keeper.get()
+                    && let Some(holder) = keeper.holder(&job).await
+                    && let Ok(answer) = remote::pass_on(self, holder, request).await
+                {
+                    return Ok(answer);
+                }
+                jobs.store.cancel(job.id, now()).await
+            }
+            JobRequest::Retry(_) => jobs.store.retry(job.id, now()).await,
+            JobRequest::Get(_, Some(Watch { revision: seen, timeout })) => {
+                jobs.wait(job.id, Instant::now() + *timeout, |job| revision(job) != *seen).await
+            }
+            _ => Ok(Some(job)),
+        };
+        let job = changed.map_err(refused)?.ok_or_else(gone)?;
+        let answer = match job.status {
+            Status::Succeeded => jobs.store.answer(job.id).await.map_err(refused)?,
+            _ => None,
+        };
+        document(self, &job, answer.as_ref())
+    }
+
+    /// Lists the jobs of all gateways that answer.
+    async fn list(&self, filter: JobFilter) -> Result<HttpResponse, Rejection> {
+        let count = filter.count();
+        let Lists { mut found, missing, mut brokers, mut engines } =
+            remote::lists(self, &JobRequest::List(filter)).await;
+        if let Some(jobs) = &self.jobs {
+            brokers.extend(brokers::of_here(self, jobs));
+            engines.extend(replicas::of_here(self, jobs));
+            let (owner, only) = (self.visible_owner(), filter.states());
+            let own = jobs.store.list(Page { owner, behind: filter.cursor, only, count, batch: None }).await;
+            let row = |job: &Job| (Position::of(job), Prediction::of(job, None).json());
+            found.extend(own.map_err(refused)?.iter().map(row));
+        }
+        found.sort_by_key(|(position, _)| std::cmp::Reverse(*position));
+        replicas::unite(&mut found);
+        let next = found.get(count as usize - 1).map(|(last, _)| filter.next_url(*last));
+        found.truncate(count as usize);
+        let results = found.into_iter().map(|(_, job)| job).collect();
+        let list = Predictions { previous: None, next, results, missing, engines, brokers };
+        Ok(HttpResponse { compress: true, ..HttpResponse::json(StatusCode::OK, &list) })
+    }
+}
+
+/// Reads a response into memory. An error has OpenAI's form, as on every route below `/v1`.
+pub(super) async fn collected(outcome: Result<HttpResponse, Rejection>) -> lineside_jobs::Answer {
+    let response = outcome.map_or_else(
+        |rejection| {
+            let body = openai::error_body(&rejection);
+            rejection.with_body(body)
+        },
+        HttpResponse::into_response,
+    );
+    run::stored(response).await.unwrap_or_else(|error| run::internal_error(&error))
+}
+
+/// The document of a job as an answer.
+pub(super) fn document(
+    service: &JobService,
+    job: &Job,
+    answer: Option<&lineside_jobs::Answer>,
+) -> Result<HttpResponse, Rejection> {
+    let document = Prediction::of(job, answer).json().get().to_owned();
+    let room = service.shared().bodies.reserve(document.len())?;
+    let answer = HttpResponse::text(StatusCode::OK, "application/json", document).holding(room);
+    Ok(HttpResponse { compress: true, ..answer })
+}
+
+/// The answer to the request that the job stands for, as it would have been at once.
+pub(super) fn output(
+    service: &JobService,
+    job: &Job,
+    answer: Option<lineside_jobs::Answer>,
+) -> Result<HttpResponse, Rejection> {
+    if !job.status.is_final() {
+        return Ok(submit::receipt(job));
+    }
+    if let Some(answer) = answer {
+        return as_it_was(service.shared(), answer);
+    }
+    let reason = job.attempts.last().map_or("its owner cancelled it", |last| last.reason.as_str());
+    let text = format!("this job has no answer, it is {}: {reason}", status(job.status));
+    Err(Rejection::new(StatusCode::CONFLICT, "JOB_HAS_NO_ANSWER", text))
+}
+
+/// A stored answer on its way to a client.
+pub(super) fn as_it_was(
+    shared: &Arc<Shared>,
+    answer: lineside_jobs::Answer,
+) -> Result<HttpResponse, Rejection> {
+    let lineside_jobs::Answer { status, headers, body } = answer;
+    let room = shared.bodies.reserve(body.len())?;
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let headers = headers.into_iter().filter_map(|(name, value)| {
+        Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
+    });
+    let headers = headers.collect();
+    Ok(HttpResponse { headers, compress: true, ..HttpResponse::text(status, "", body).holding(room) })
+}
+
+/// The job, if the caller may see it.
+async fn find(service: &JobService, jobs: &Jobs, id: JobId) -> Result<Job, Rejection> {
+    let id = match jobs.keeper.get() {
+        // This member may have taken over a job of another one.
+        Some(keeper) if id.member != jobs.member => {
+            keeper.here(id).await.map_err(refused)?.ok_or_else(gone)?
+        }
+        _ => id,
+    };
+    let job = jobs.store.get(id).await.map_err(refused)?;
+    job.filter(|job| service.caller.sees(job.owner)).ok_or_else(gone)
+}
+
+/// One text for what is deleted and for what is somebody else's: whoever guesses learns nothing.
+pub(super) fn gone() -> Rejection {
+    let text = "there is no such job any more: its time was over (expires_at), or it is not one of yours";
+    Rejection::new(StatusCode::GONE, "JOB_GONE", text)
+}

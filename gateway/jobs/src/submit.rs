@@ -1,0 +1,488 @@
+//! Takes requests for later.
+
+use std::{borrow::Cow, sync::Arc, time::Duration};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bytes::Bytes;
+use http::{HeaderValue, Method, StatusCode, header};
+use lineside_gateway_core::{
+    auth::{Caller, Permission},
+    encoding,
+    errors::{Rejection, invalid, unknown_model},
+    gateway::Gateway,
+    headers, models,
+    request_context::RequestContext,
+    response::HttpResponse,
+    route::{Operation, Route, Target},
+    shared::Shared,
+    worker_pool,
+};
+use lineside_jobs::{Job, NewJob, Request, Status, StoreError, UnixMs, Webhook};
+use lineside_wire::{ModelInfo, Task};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Value, value::RawValue};
+use tokio::time::Instant;
+
+use crate::{
+    JobService, Jobs, Storing,
+    document::{self, Prediction},
+    files, now,
+    options::{self, APPLIED, JobHeaders, KEY_BYTES_MAX, Preference},
+    service, webhook,
+};
+
+/// When to come again for a job that has just begun.
+const LOOK_AGAIN: HeaderValue = HeaderValue::from_static("1");
+
+/// When there may be room again in a store that is full: results expire all the time.
+const FULL_RETRY: Duration = Duration::from_secs(60);
+
+/// When the servers with the copies may work again: an election takes a few seconds.
+const COPIES_RETRY: Duration = Duration::from_secs(5);
+
+/// A request that its client wants to be done later.
+pub struct AsyncRequest {
+    jobs: Arc<Jobs>,
+    wait: Duration,
+}
+
+/// Whether a request is to become a job. Where no jobs are taken, it is done at once: it was a preference.
+pub fn later(
+    ctx: &RequestContext<'_>,
+    jobs: Option<&Arc<Jobs>>,
+    operation: &Operation,
+) -> Option<AsyncRequest> {
+    let preference = Preference::of(&ctx.head.headers);
+    let jobs = jobs.filter(|_| preference.is_async && operation.runs_model())?;
+    Some(AsyncRequest { jobs: Arc::clone(jobs), wait: preference.wait.unwrap_or_default() })
+}
+
+impl AsyncRequest {
+    /// Takes the request: `202` once it is on the disk, or its own answer if that is there in time.
+    pub async fn submit(
+        self,
+        ctx: &mut RequestContext<'_>,
+        target: Option<&Target<'_>>,
+    ) -> Result<HttpResponse, Rejection> {
+        let Self { jobs, wait } = self;
+        let headers = JobHeaders::of(&ctx.head.headers)?;
+        let webhook = webhook(&jobs, headers.webhook, headers.webhook_events.as_deref())?;
+        let _storing = begin(ctx.caller, &jobs, headers.idempotency_key.as_deref())?;
+        let (body, _room) = ctx.body().await?;
+        let json_length = headers::json_length(&ctx.head.headers, body.len())?;
+        let json = body.slice(..json_length.unwrap_or(body.len()));
+        let probe = worker_pool::run(json.len(), move || Probe::of(&json).owned()).await;
+        let (model, version) = match target {
+            Some(target) => (&*target.model, target.version.as_deref()),
+            None => (probe.model()?, None),
+        };
+        Scope::of(ctx.gateway, ctx.caller).model(model, version)?;
+        let path = ctx.head.uri.path_and_query().map_or("/", |path| path.as_str());
+        let request = Request {
+            method: ctx.head.method.to_string(),
+            target: path.to_owned(),
+            headers: options::kept(&ctx.head.headers),
+            body: body.clone(),
+        };
+        let job = NewJob {
+            owner: ctx.caller.owner(),
+            model: model.to_owned(),
+            version: version.map(ToOwned::to_owned),
+            request,
+            priority: probe.priority().or(headers.priority).unwrap_or_default(),
+            scheduled_at: headers.scheduled_at,
+            cancel_at: headers.cancel_after.map(after),
+            idempotency_key: headers.idempotency_key,
+            webhook,
+            part_of: None,
+        };
+        let job = store(&jobs, job, wait).await?;
+        if job.status.is_final()
+            && let Some(answer) = jobs.store.answer(job.id).await.map_err(refused)?
+        {
+            let mut answer = service::as_it_was(ctx.shared(), answer)?;
+            answer.headers.extend([APPLIED, location(&job)]);
+            return Ok(answer);
+        }
+        Ok(receipt(&job))
+    }
+}
+
+/// The answer that a job was taken, or has not ended yet.
+pub(super) fn receipt(job: &Job) -> HttpResponse {
+    let document = Prediction::of(job, None).json();
+    let answer = HttpResponse::text(StatusCode::ACCEPTED, "application/json", document.get().to_owned());
+    HttpResponse { headers: vec![APPLIED, location(job), (header::RETRY_AFTER, LOOK_AGAIN)], ..answer }
+}
+
+fn location(job: &Job) -> (http::HeaderName, HeaderValue) {
+    (header::LOCATION, HeaderValue::try_from(document::path(job)).expect("an id is ASCII"))
+}
+
+/// Keeps the name of a request from others until it is stored.
+fn begin<'a>(caller: &Caller, jobs: &'a Jobs, key: Option<&str>) -> Result<Option<Storing<'a>>, Rejection> {
+    let Some(key) = key else { return Ok(None) };
+    jobs.begin(caller.owner(), key).map(Some).ok_or_else(|| {
+        let text = "a request with this Idempotency-Key is being taken just now: send it again, and you get the same job";
+        Rejection::new(StatusCode::CONFLICT, "REQUEST_IN_PROGRESS", text).retry_in(Duration::from_secs(1))
+    })
+}
+
+/// Who hands in jobs, and what the cluster has: all that decides whether a request can become one.
+pub(super) struct Scope {
+    shared: Arc<Shared>,
+    caller: Caller,
+    models: Arc<[ModelInfo]>,
+}
+
+impl Scope {
+    pub(super) fn of(gateway: &Gateway, caller: &Caller) -> Self {
+        Self { shared: Arc::clone(&gateway.shared), caller: caller.clone(), models: gateway.cluster.models() }
+    }
+
+    /// The model, if the caller may run it. One that does not serve now is waited for.
+    fn model(&self, name: &str, version: Option<&str>) -> Result<&ModelInfo, Rejection> {
+        self.shared.may(&self.caller, Permission::Infer, Some(name))?;
+        Ok(models::find(&self.models, name, version).map_err(|_| unknown_model(name, version))?)
+    }
+}
+
+/// Who is told of a job, if the settings list its host.
+fn webhook(
+    jobs: &Jobs,
+    url: Option<String>,
+    events: Option<&[String]>,
+) -> Result<Option<Webhook>, Rejection> {
+    /// Those that Replicate's clients name. Models here write no logs, and their output comes at once.
+    const EVENTS: [&str; 4] = ["start", "output", "logs", "completed"];
+    let Some(url) = url else { return Ok(None) };
+    webhook::check(&url, jobs)?;
+    if let Some(unknown) = events.into_iter().flatten().find(|event| !EVENTS.contains(&event.as_str())) {
+        let text = format!("webhook_events_filter: {unknown:?} is no event: there are start and completed");
+        return Err(Rejection::bad_request(text));
+    }
+    let wants = |event: &str| events.is_none_or(|events| events.iter().any(|one| one == event));
+    Ok(Some(Webhook { at_start: wants("start"), at_end: wants("completed"), url, broker: None }))
+}
+
+/// Stores a job, and waits for its end as long as its client wants to.
+async fn store(jobs: &Jobs, job: NewJob, wait: Duration) -> Result<Job, Rejection> {
+    let job = jobs.store.submit(job, now()).await.map_err(refused)?;
+    if wait.is_zero() {
+        return Ok(job);
+    }
+    let until = Instant::now() + wait;
+    let waited = jobs.wait(job.id, until, |job| job.status.is_final()).await.map_err(refused)?;
+    Ok(waited.unwrap_or(job))
+}
+
+fn after(time: Duration) -> UnixMs {
+    now().saturating_add(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Why a store did not do it, for its caller.
+pub(super) fn refused(error: StoreError) -> Rejection {
+    let unavailable =
+        |name, text| Rejection::new(StatusCode::SERVICE_UNAVAILABLE, name, text).retry_in(FULL_RETRY);
+    match error {
+        StoreError::Full(why) => {
+            let text = format!(
+                "there is no room for another job: {why}; the same request without Prefer: respond-async is served"
+            );
+            unavailable("STORE_FULL", text)
+        }
+        reused @ StoreError::KeyReused(_) => {
+            Rejection::new(StatusCode::UNPROCESSABLE_ENTITY, "IDEMPOTENCY_KEY_REUSED", reused.to_string())
+        }
+        StoreError::Unavailable(why) => {
+            let text = format!(
+                "no copy of the job can be kept: {why}; the same request without Prefer: respond-async is served"
+            );
+            Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "COPIES_UNAVAILABLE", text).retry_in(COPIES_RETRY)
+        }
+        broken @ (StoreError::Stale { .. } | StoreError::Broken(_)) => {
+            tracing::error!(error = %broken, "the store of jobs fails");
+            unavailable("STORE_BROKEN", broken.to_string())
+        }
+    }
+}
+
+/// What a body says of its job, whichever route it is for. What is no JSON says nothing.
+#[derive(Default, Deserialize)]
+struct Probe<'a> {
+    #[serde(default, borrow)]
+    model: Option<Cow<'a, str>>,
+    #[serde(default)]
+    parameters: Option<ProbeParameters>,
+}
+
+#[derive(Deserialize)]
+struct ProbeParameters {
+    #[serde(default)]
+    priority: Value,
+}
+
+impl<'a> Probe<'a> {
+    fn of(body: &'a [u8]) -> Self {
+        serde_json::from_slice(body).unwrap_or_default()
+    }
+
+    fn owned(self) -> Probe<'static> {
+        let model = self.model.map(|model| Cow::Owned(model.into_owned()));
+        Probe { model, parameters: self.parameters }
+    }
+
+    fn model(&self) -> Result<&str, Rejection> {
+        self.model.as_deref().ok_or_else(|| {
+            Rejection::bad_request(
+                "the body is no JSON object that names a `model`: without one, no job can be made of it",
+            )
+        })
+    }
+
+    /// As the Open Inference Protocol has it in the parameters of a request, 1 the highest.
+    fn priority(&self) -> Option<u8> {
+        self.parameters.as_ref()?.priority.as_u64()?.try_into().ok()
+    }
+}
+
+/// A job that is asked for by itself: by Replicate's clients, and for what no other route has a place for.
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "NewJob", extend("examples" = [{"model": "add", "input": {"a": [1.0, 2.0], "b": [3.0, 4.0]}}]))]
+pub struct Create {
+    /// The model, as NAME, OWNER/NAME or NAME:VERSION. Whatever the owner is, it is passed over.
+    #[serde(default)]
+    model: Option<String>,
+    /// The same.
+    #[serde(default)]
+    version: Option<String>,
+    /// The inputs by their names, as generate takes them; `image` is a data URI.
+    #[serde(default)]
+    #[schemars(with = "Option<serde_json::Map<String, Value>>")]
+    input: Option<Box<RawValue>>,
+    /// In place of `input`: the path that the request is for, such as /v2/models/add/infer.
+    #[serde(default)]
+    url: Option<String>,
+    /// With `url`: the JSON that is sent there.
+    #[serde(default)]
+    #[schemars(with = "Option<serde_json::Map<String, Value>>")]
+    body: Option<Box<RawValue>>,
+    /// Who is told of it, by a POST.
+    #[serde(default)]
+    webhook: Option<String>,
+    /// Of what: `start`, `completed`; without, both.
+    #[serde(default)]
+    webhook_events_filter: Option<Vec<String>>,
+    /// It does not run before, for example 2026-12-24T06:00:00Z.
+    #[serde(default)]
+    scheduled_at: Option<String>,
+    /// It is cancelled after this time, if it has not ended, for example 6m.
+    #[serde(default)]
+    cancel_after: Option<String>,
+    /// 1 is the highest.
+    #[serde(default)]
+    priority: Option<u8>,
+    /// As the header Idempotency-Key.
+    #[serde(default)]
+    idempotency_key: Option<String>,
+}
+
+/// The request that a job stands for, and the model that it runs.
+struct JobSpec {
+    model: String,
+    version: Option<String>,
+    request: Request,
+    priority: Option<u8>,
+}
+
+impl Create {
+    /// The request, by its path or by the inputs of a model.
+    fn wanted(
+        &self,
+        scope: &Scope,
+        target: Option<&Target<'_>>,
+        uploaded: Option<Bytes>,
+    ) -> Result<JobSpec, Rejection> {
+        match (&self.url, &self.input) {
+            (Some(url), None) => by_path(scope, url, self.body.as_deref()),
+            (None, Some(input)) => self.by_input(scope, target, input, uploaded),
+            _ => Err(Rejection::bad_request("there must be either `input`, or `url` with a `body`")),
+        }
+    }
+
+    fn by_input(
+        &self,
+        scope: &Scope,
+        target: Option<&Target<'_>>,
+        input: &RawValue,
+        uploaded: Option<Bytes>,
+    ) -> Result<JobSpec, Rejection> {
+        let of_path = target.map(|target| target.model.to_string());
+        let named = of_path.or_else(|| self.version.clone()).or_else(|| self.model.clone());
+        let named = named
+            .ok_or_else(|| Rejection::bad_request("`model` is missing: NAME, OWNER/NAME or NAME:VERSION"))?;
+        let named = named.rsplit('/').next().unwrap_or_default();
+        let (name, version) = match named.split_once(':') {
+            Some((name, version)) => (name, Some(version)),
+            None => (named, None),
+        };
+        let (call, media, body) = match image(scope.model(name, version)?, input, uploaded)? {
+            Some((media, image)) => ("predict", media, image),
+            None => ("generate", "application/json".to_owned(), Bytes::from(input.get().to_owned())),
+        };
+        let path = match version {
+            Some(version) => format!("/v2/models/{name}/versions/{version}/{call}"),
+            None => format!("/v2/models/{name}/{call}"),
+        };
+        let version = version.map(ToOwned::to_owned);
+        Ok(JobSpec { model: name.to_owned(), version, request: post(path, media, body), priority: None })
+    }
+}
+
+fn post(target: String, media: String, body: Bytes) -> Request {
+    let headers = vec![(header::CONTENT_TYPE.to_string(), media)];
+    Request { method: Method::POST.to_string(), target, headers, body }
+}
+
+/// One request of a batch.
+pub(super) fn part(scope: &Scope, url: &str, body: &RawValue) -> Result<NewJob, Rejection> {
+    let JobSpec { model, version, request, priority } = by_path(scope, url, Some(body))?;
+    let priority = priority.unwrap_or_default();
+    Ok(NewJob { owner: scope.caller.owner(), model, version, request, priority, ..NewJob::default() })
+}
+
+/// A request for one of the routes that run models.
+fn by_path(scope: &Scope, url: &str, body: Option<&RawValue>) -> Result<JobSpec, Rejection> {
+    let uri: http::Uri =
+        url.parse().map_err(|_| Rejection::bad_request("`url` is no path, such as /v2/models/add/infer"))?;
+    let route = Route::find(&Method::POST, uri.path()).ok().filter(|route| route.operation.runs_model());
+    let route = route.ok_or_else(|| {
+        Rejection::bad_request(
+            "`url` is no path that runs a model: POST /v2/models/add/infer is one, without host",
+        )
+    })?;
+    let body =
+        body.ok_or_else(|| Rejection::bad_request("`body` is missing: the JSON that is sent to `url`"))?;
+    let probe = Probe::of(body.get().as_bytes());
+    let (model, version) = match &route.target {
+        Some(target) => (&*target.model, target.version.as_deref()),
+        None => (probe.model()?, None),
+    };
+    scope.model(model, version)?;
+    let target = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
+    let request = post(target, "application/json".to_owned(), Bytes::from(body.get().to_owned()));
+    Ok(JobSpec {
+        model: model.to_owned(),
+        version: version.map(ToOwned::to_owned),
+        request,
+        priority: probe.priority(),
+    })
+}
+
+/// What is said of an image among the inputs.
+fn said_image(input: &RawValue) -> Option<Cow<'_, str>> {
+    #[derive(Deserialize)]
+    struct Input<'a> {
+        #[serde(default, borrow)]
+        image: Option<Cow<'a, str>>,
+    }
+    serde_json::from_str::<Input<'_>>(input.get()).ok()?.image
+}
+
+/// The image that a request names as a file: Replicate's client hands in files before.
+async fn uploaded(service: &JobService, create: &Create) -> Result<Option<Bytes>, Rejection> {
+    let said = create.input.as_deref().and_then(said_image);
+    let id = said.as_deref().and_then(|image| image.strip_prefix("/v1/files/"));
+    match id {
+        Some(id) => files::read(service, "input.image", id).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// The image among the inputs, for a model that takes images: a data URI, or what was `uploaded`.
+fn image(
+    model: &ModelInfo,
+    input: &RawValue,
+    uploaded: Option<Bytes>,
+) -> Result<Option<(String, Bytes)>, Rejection> {
+    if !model.tasks.contains(&Task::Predict) {
+        return Ok(None);
+    }
+    if let Some(image) = uploaded {
+        return Ok(Some(("application/octet-stream".to_owned(), image)));
+    }
+    let Some(image) = said_image(input) else { return Ok(None) };
+    let read = || {
+        let (media, data) = image.strip_prefix("data:")?.split_once(";base64,")?;
+        Some((media.to_owned(), BASE64.decode(data).ok()?.into()))
+    };
+    read().map(Some).ok_or_else(|| {
+        Rejection::bad_request(
+            "input.image must be a data URI, such as data:image/png;base64,…, or a file that was handed in to /v1/files",
+        )
+    })
+}
+
+/// `POST /v1/predictions` and `POST /v1/models/{owner}/{model}/predictions`.
+pub(super) async fn create(
+    ctx: &mut RequestContext<'_>,
+    service: &JobService,
+    target: Option<&Target<'_>>,
+) -> Result<HttpResponse, Rejection> {
+    service.local()?;
+    let wait = Preference::of(&ctx.head.headers).wait.unwrap_or_default();
+    let headers = JobHeaders::of(&ctx.head.headers)?;
+    let (body, _room) = ctx.json().await?;
+    submit(service, &body, headers, wait, target).await
+}
+
+/// Stores the job that a [`Create`] document describes, and waits up to `wait` for its end.
+pub(super) async fn submit(
+    service: &JobService,
+    json: &[u8],
+    headers: JobHeaders,
+    wait: Duration,
+    target: Option<&Target<'_>>,
+) -> Result<HttpResponse, Rejection> {
+    let (jobs, caller) = (service.local()?, &service.caller);
+    let create: Create = serde_json::from_slice(json)
+        .map_err(|error| encoding::or_encoding(json, invalid(format!("the body is no job: {error}"))))?;
+    let own = create.idempotency_key.clone();
+    if own.as_ref().is_some_and(|key| key.is_empty() || KEY_BYTES_MAX < key.len()) {
+        let text = format!("idempotency_key must be a text of 1 to {KEY_BYTES_MAX} bytes");
+        return Err(Rejection::bad_request(text));
+    }
+    let key = own.or(headers.idempotency_key);
+    let _storing = begin(caller, jobs, key.as_deref())?;
+    let uploaded = uploaded(service, &create).await?;
+    let _picture = uploaded.as_ref().map(|image| service.shared().bodies.reserve(image.len())).transpose()?;
+    let wanted = create.wanted(&Scope::of(&service.gateway, caller), target, uploaded)?;
+    let cancel_after = create.cancel_after.as_deref().map(|time| options::duration("cancel_after", time));
+    let scheduled_at = create.scheduled_at.as_deref().map(|at| options::moment("scheduled_at", at));
+    let events = create.webhook_events_filter.or(headers.webhook_events);
+    let job = NewJob {
+        owner: caller.owner(),
+        model: wanted.model,
+        version: wanted.version,
+        request: wanted.request,
+        priority: create.priority.or(wanted.priority).or(headers.priority).unwrap_or_default(),
+        scheduled_at: scheduled_at.transpose()?.or(headers.scheduled_at),
+        cancel_at: cancel_after.transpose()?.or(headers.cancel_after).map(after),
+        idempotency_key: key,
+        webhook: webhook(jobs, create.webhook.or(headers.webhook), events.as_deref())?,
+        part_of: None,
+    };
+    let mut job = store(jobs, job, wait).await?;
+    let answer = match job.status {
+        Status::Succeeded => jobs.store.answer(job.id).await.map_err(refused)?,
+        _ => None,
+    };
+    if job.status == Status::Running {
+        // Replicate's client takes anything else here for the end.
+        job.status = Status::Waiting;
+    }
+    let document = Prediction::of(&job, answer.as_ref()).json();
+    let answer = HttpResponse::text(StatusCode::CREATED, "application/json", document.get().to_owned());
+    Ok(HttpResponse { headers: vec![location(&job)], compress: true, ..answer })
+}

@@ -1,0 +1,318 @@
+//! The methods of the gateway: the same names, params and results over HTTP, WebSocket and QUIC.
+//!
+//! [`table`] says which there are. Here is what they do, whatever their wire; [`json`] reads and writes them as JSON-RPC.
+
+pub mod generation;
+pub mod json;
+pub mod table;
+
+use std::time::Duration;
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use lineside_gateway_core::{
+    auth::{Caller, Permission},
+    cluster::{Change, Cluster, Invitation, Order},
+    errors::known_so_far,
+    models,
+    recent::{KeptImage, Record},
+    route::Route,
+    shared::{Shared, in_time},
+};
+use lineside_gateway_jobs::rpc::JobCall;
+use lineside_wire::{
+    ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Empty, Fault, FaultCode, Health,
+    MembersResult, ModelInfo, ModelName, ModelParams, ModelsResult, NodeId, Role, StatisticsParams,
+    StatisticsResult,
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
+use tokio::time::Instant;
+
+use crate::{feed, services::Shard};
+use table::{Method, Row};
+
+pub use json::answer;
+
+/// The params of a call, in whatever form its wire has.
+pub trait Params {
+    /// # Errors
+    /// They are not those of the method; the text says what is wrong.
+    fn read<T: DeserializeOwned>(&self) -> Result<T, Fault>;
+}
+
+/// A call that is understood, and that its caller may make.
+#[derive(Debug)]
+pub enum RpcCall {
+    /// Answered at once, from what the gateway already knows.
+    Query(Query),
+    /// Asks the nodes.
+    Work(Work),
+    /// Takes more than params: each wire has its own form of it, and asks whether its caller may.
+    Infer,
+    /// A text by a language model, likewise.
+    Generate,
+    /// Goes on for as long as its wire stands.
+    Watch,
+    /// What the methods are, for wires that speak JSON.
+    Discover,
+    /// A call of the job service.
+    Jobs(Box<JobCall>),
+    /// Answered already.
+    Ready(Box<RpcResult>),
+}
+
+#[derive(Debug)]
+pub enum Query {
+    ModelsList,
+    ClusterMembers,
+    ClusterStatus,
+    Health,
+    Activity,
+    /// Those with a greater number.
+    Requests(u64),
+}
+
+#[derive(Debug)]
+pub enum Work {
+    /// An operator's order, with who gives it.
+    Order(Order, NodeId, String),
+    Invite(Role, Option<String>),
+    /// Only where the member list has no room for the model's description.
+    ModelsGet(ModelParams),
+    Change(Change, ChangeParams),
+    Statistics(StatisticsParams),
+}
+
+/// A result, in the form that it has on every wire.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub enum RpcResult {
+    Models(ModelsResult),
+    Model(Box<ModelInfo>),
+    Members(MembersResult),
+    Status(ClusterStatus),
+    Health(Health),
+    Change(ChangeResult),
+    Statistics(StatisticsResult),
+    Jobs(serde_json::Value),
+    Activity(ActivityResult),
+    Requests(RequestsResult),
+    Kept(KeptRequest),
+    Invitation(Invitation),
+    Done(Empty),
+}
+
+/// The result of `requests.list`: the latest first.
+#[derive(Debug, Serialize)]
+pub struct RequestsResult {
+    /// Of those that succeeded, some of each second.
+    requests: Vec<Record>,
+    errors: Vec<Record>,
+}
+
+/// The result of `requests.get`.
+#[derive(Debug, Serialize)]
+pub struct KeptRequest {
+    /// Where it was sent to.
+    path: String,
+    /// The picture as it came, in base64.
+    body: String,
+    answer: Box<RawValue>,
+}
+
+#[derive(Deserialize)]
+pub struct After {
+    #[serde(default)]
+    after: u64,
+}
+
+#[derive(Deserialize)]
+pub struct ById {
+    id: String,
+}
+
+#[derive(Deserialize)]
+pub struct OfMember {
+    node: NodeId,
+}
+
+#[derive(Deserialize)]
+pub struct Invite {
+    role: Option<Role>,
+    name: Option<String>,
+}
+
+impl RpcResult {
+    /// What of it a caller may see: a key that is for some models alone is told of no others.
+    pub(crate) fn seen_by(mut self, shared: &Shared, caller: &Caller) -> Self {
+        let sees =
+            |permission, model: &ModelName| shared.may(caller, permission, Some(model.as_str())).is_ok();
+        match &mut self {
+            Self::Models(list) => list.models.retain(|model| sees(Permission::Models, &model.name)),
+            Self::Statistics(list) => list.models.retain(|model| sees(Permission::Statistics, &model.name)),
+            Self::Activity(list) => list.models.retain(|model| sees(Permission::Statistics, &model.name)),
+            Self::Requests(lists) => {
+                let sees_all = shared.allows(caller, Permission::Pictures, None);
+                for list in [&mut lists.requests, &mut lists.errors] {
+                    // A request that failed before its model was known may have been for any.
+                    list.retain(|one| {
+                        one.model.as_deref().map_or(!caller.is_scoped(), |model| caller.sees_model(model))
+                    });
+                    // The words of an error can repeat what was sent.
+                    list.iter_mut().filter(|_| !sees_all).for_each(|one| one.message = None);
+                }
+            }
+            Self::Members(list) => caller.redact_members(list),
+            // Of one model, which was checked when the call was read, or without any model's name.
+            Self::Model(_)
+            | Self::Status(_)
+            | Self::Health(_)
+            | Self::Change(_)
+            | Self::Kept(_)
+            | Self::Invitation(_)
+            | Self::Done(_)
+            | Self::Jobs(_) => {}
+        }
+        self
+    }
+}
+
+/// Reads the params of a call, and makes sure that its caller may make it.
+///
+/// # Errors
+/// The params are wrong, or the caller may not.
+pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -> Result<RpcCall, Fault> {
+    let (asked, model) = match row.method {
+        Method::ModelsList => (RpcCall::Query(Query::ModelsList), None),
+        Method::ClusterMembers => (RpcCall::Query(Query::ClusterMembers), None),
+        Method::ClusterStatus => (RpcCall::Query(Query::ClusterStatus), None),
+        Method::Health => (RpcCall::Query(Query::Health), None),
+        Method::ModelsGet => {
+            let params: ModelParams = params.read()?;
+            let model = params.model.clone();
+            (RpcCall::Work(Work::ModelsGet(params)), Some(model))
+        }
+        Method::ModelsLoad | Method::ModelsUnload => {
+            let change = if row.method == Method::ModelsLoad { Change::Load } else { Change::Unload };
+            let params: ChangeParams = params.read()?;
+            let model = params.model.clone();
+            (RpcCall::Work(Work::Change(change, params)), Some(model))
+        }
+        Method::ModelsStatistics => {
+            let params: StatisticsParams = params.read()?;
+            let model = params.model.clone();
+            (RpcCall::Work(Work::Statistics(params)), model)
+        }
+        // Of an inference only its own reader knows the model, and asks for itself.
+        Method::Infer => return Ok(RpcCall::Infer),
+        Method::GenerateText => return Ok(RpcCall::Generate),
+        Method::Jobs(call) => {
+            // First, so that a caller who may not is told that, whatever its params are.
+            may(shared, caller, row, None)?;
+            return Ok(RpcCall::Jobs(Box::new(call.read(params.read()?)?)));
+        }
+        Method::ClusterWatch | Method::GatewayWatch | Method::JobsSubscribe => (RpcCall::Watch, None),
+        Method::GatewayActivity => (RpcCall::Query(Query::Activity), None),
+        Method::RequestsList => {
+            let After { after } = params.read()?;
+            (RpcCall::Query(Query::Requests(after)), None)
+        }
+        Method::RequestsGet => {
+            let ById { id } = params.read()?;
+            may(shared, caller, row, None)?;
+            return Ok(RpcCall::Ready(Box::new(RpcResult::Kept(kept(shared, caller, &id)?))));
+        }
+        Method::Member(order) => {
+            let OfMember { node } = params.read()?;
+            (RpcCall::Work(Work::Order(order, node, caller.to_string())), None)
+        }
+        Method::TokensCreate => {
+            let Invite { role, name } = params.read()?;
+            (RpcCall::Work(Work::Invite(role.unwrap_or(Role::Node), name)), None)
+        }
+        Method::Discover => (RpcCall::Discover, None),
+    };
+    may(shared, caller, row, model.as_ref().map(|model| model.as_str()))?;
+    Ok(asked)
+}
+
+/// Whether a caller may call this method, with this model.
+///
+/// # Errors
+/// `PERMISSION_DENIED`.
+pub fn may(shared: &Shared, caller: &Caller, row: &Row, model: Option<&str>) -> Result<(), Fault> {
+    row.permission.map_or(Ok(()), |permission| shared.may(caller, permission, model))
+}
+
+/// Answers a query.
+pub(crate) fn answer_query(shard: &Shard, query: &Query) -> RpcResult {
+    let (cluster, shared) = (&*shard.cluster, &shard.shared);
+    match query {
+        Query::ModelsList => RpcResult::Models(ModelsResult { models: cluster.models().to_vec() }),
+        Query::ClusterMembers => RpcResult::Members(cluster.members()),
+        Query::ClusterStatus => RpcResult::Status(cluster.status()),
+        Query::Health => RpcResult::Health(health(shared.ready(cluster))),
+        Query::Activity => RpcResult::Activity(feed::own_activity(&shard.services)),
+        Query::Requests(after) => {
+            let (requests, errors) = shared.recent.show(*after);
+            RpcResult::Requests(RequestsResult { requests, errors })
+        }
+    }
+}
+
+/// Asks the nodes.
+///
+/// # Errors
+/// The cluster refuses it, cannot, or does not in time; or there is no such model.
+pub async fn work(cluster: &dyn Cluster, work: Work, deadline: Instant) -> Result<RpcResult, Fault> {
+    match work {
+        Work::ModelsGet(ModelParams { model, version }) => {
+            let version = version.map(|version| version.to_string());
+            let models = models::described(cluster, model.as_str(), version.as_deref(), deadline).await;
+            let found = models::find(&models, model.as_str(), version.as_deref());
+            Ok(RpcResult::Model(Box::new(found.map_err(|fault| known_so_far(cluster, fault))?.clone())))
+        }
+        Work::Order(order, node, by) => in_time(deadline, cluster.order(order, node, by, deadline))
+            .await
+            .map(|()| RpcResult::Done(Empty {})),
+        Work::Invite(role, name) => {
+            in_time(deadline, cluster.invite(role, name)).await.map(RpcResult::Invitation)
+        }
+        Work::Change(change, params) => {
+            in_time(deadline, cluster.change(change, params, deadline)).await.map(RpcResult::Change)
+        }
+        Work::Statistics(params) => {
+            in_time(deadline, cluster.statistics(params, deadline)).await.map(RpcResult::Statistics)
+        }
+    }
+}
+
+impl Work {
+    /// When it must be answered.
+    pub fn deadline(&self, shared: &Shared, arrived: Instant, timeout: Option<Duration>) -> Instant {
+        match self {
+            Self::Change(..) => shared.change_deadline(arrived, timeout),
+            Self::ModelsGet(_) | Self::Statistics(_) | Self::Order(..) | Self::Invite(..) => {
+                shared.deadline(arrived, timeout)
+            }
+        }
+    }
+}
+
+/// Finds a request whose image is kept. One for a model outside the caller's scope looks like one that is not kept.
+fn kept(shared: &Shared, caller: &Caller, id: &str) -> Result<KeptRequest, Fault> {
+    let is_visible = |picture: &KeptImage| {
+        let route = Route::find(&http::Method::POST, &picture.path).ok();
+        route.as_ref().and_then(Route::model).map_or(!caller.is_scoped(), |model| caller.sees_model(model))
+    };
+    let picture = shared.recent.picture(id, is_visible).ok_or_else(|| {
+        let text = "params: id: the picture of this request is not kept here: the setting gateway.recent says how many are";
+        Fault::new(FaultCode::InvalidParams, text)
+    })?;
+    let answer = RawValue::from_string(picture.answer).expect("it was written as JSON");
+    Ok(KeptRequest { path: picture.path, body: BASE64.encode(&picture.image), answer })
+}
+
+pub fn health(ready: Result<(), String>) -> Health {
+    Health { live: true, ready: ready.is_ok(), reason: ready.err() }
+}

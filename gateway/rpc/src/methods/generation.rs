@@ -1,0 +1,154 @@
+//! `generate_text` as JSON-RPC.
+
+use std::borrow::Cow;
+
+use lineside_gateway_core::{
+    inference::{FinishedGeneration, Generation, GenerationOptions, GenerationRequest, Prompt},
+    request_log::LoggedRequest,
+};
+use lineside_wire::{Fault, FaultCode, FinishReason, GeneratedEnd, GeneratedItem, ModelName, ToolCall};
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use super::json::{Extra, ITEM, RpcContext, broken, by_name};
+use crate::{
+    jsonrpc::{self, Call, Id, Outcome},
+    socket::{Out, Outbox},
+};
+
+impl RpcContext<'_> {
+    pub(super) async fn generate(&self, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
+        let (extra, options, params) = text(call.params)?;
+        let prompt = params.prompt()?;
+        let TextParams { model, version, .. } = params;
+        let items = self.items.as_ref().zip(call.id).filter(|_| extra.stream);
+        if extra.stream && self.items.is_none() {
+            let text = "params: a streamed result needs the WebSocket at /rpc/ws: leave stream out";
+            return Err(Fault::new(FaultCode::InvalidParams, text));
+        }
+        let inference = self.inference(logged, &extra);
+        let model = inference.language_model(model.as_deref(), version.as_deref())?;
+        logged.is_for(model.name.as_str());
+        let request = GenerationRequest::new(&model, &options, &prompt)?;
+        let text = inference.generate(request).await.map_err(|error| self.failed(logged, error))?;
+        logged.flight = Some(text.flight());
+        let model = model.name;
+        let written = match items {
+            Some((outbox, id)) => stream_text(outbox, id, &model, text).await?,
+            None => {
+                let FinishedGeneration { text, tool_calls, end, .. } = text.whole().await?;
+                GeneratedText { tool_calls, ..GeneratedText::new(&model, end, Some(text), None) }
+            }
+        };
+        let json = serde_json::to_string(&written).map_err(|error| broken(&error))?;
+        let room = self.shard.shared.bodies.reserve(json.len())?;
+        self.held(json, room)
+    }
+}
+
+/// Reads the params of a text. Pure.
+///
+/// # Errors
+/// Says in words which part of them is wrong.
+pub fn text(params: Option<&RawValue>) -> Result<(Extra, GenerationOptions, TextParams<'_>), Fault> {
+    let params = by_name(params)?;
+    let wrong = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
+    let options = GenerationOptions::parse(params.as_bytes()).map_err(wrong)?;
+    Ok((Extra::read(params)?, options, serde_json::from_str(params).map_err(wrong)?))
+}
+
+/// The params of `generate_text`, beside [`GenerationOptions`] and [`Extra`].
+#[derive(Deserialize)]
+pub struct TextParams<'a> {
+    #[serde(default, borrow)]
+    model: Option<Cow<'a, str>>,
+    #[serde(default, borrow)]
+    version: Option<Cow<'a, str>>,
+    #[serde(default, borrow)]
+    prompt: Option<&'a RawValue>,
+    #[serde(default, borrow)]
+    messages: Option<&'a RawValue>,
+    #[serde(default, borrow)]
+    tools: Option<&'a RawValue>,
+}
+
+impl<'a> TextParams<'a> {
+    /// What the text follows.
+    ///
+    /// # Errors
+    /// There is nothing, or more than one thing.
+    pub fn prompt(&self) -> Result<Prompt<'a>, Fault> {
+        match (self.prompt, self.messages) {
+            (Some(prompt), None) => Ok(Prompt::Text { prompt }),
+            (None, Some(messages)) => Ok(Prompt::Chat { messages, tools: self.tools }),
+            (Some(_), Some(_)) | (None, None) => {
+                let text = "params: give a prompt or messages, and not both";
+                Err(Fault::new(FaultCode::InvalidParams, text))
+            }
+        }
+    }
+}
+
+/// The result of `generate_text`.
+#[derive(Serialize)]
+struct GeneratedText<'a> {
+    model: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tool_calls: Vec<ToolCall>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    items: Option<u64>,
+    finish_reason: Option<FinishReason>,
+    usage: TextUsage,
+}
+
+#[derive(Default, Serialize)]
+struct TextUsage {
+    prompt_tokens: u32,
+    cached_tokens: u32,
+    completion_tokens: u32,
+}
+
+impl<'a> GeneratedText<'a> {
+    fn new(
+        model: &'a ModelName,
+        end: Option<GeneratedEnd>,
+        text: Option<String>,
+        items: Option<u64>,
+    ) -> Self {
+        let usage = end.map(|end| TextUsage {
+            prompt_tokens: end.prompt_tokens,
+            cached_tokens: end.cached_tokens,
+            completion_tokens: end.completion_tokens,
+        });
+        let finish_reason = end.map(|end| end.reason);
+        let usage = usage.unwrap_or_default();
+        Self { model: model.as_str(), text, tool_calls: Vec::new(), items, finish_reason, usage }
+    }
+}
+
+/// Sends a text token by token, and gives its end.
+async fn stream_text<'a>(
+    outbox: &Outbox,
+    id: Id<'_>,
+    model: &'a ModelName,
+    mut text: Generation,
+) -> Result<GeneratedText<'a>, Fault> {
+    #[derive(Serialize)]
+    struct Item<'a> {
+        id: Id<'a>,
+        number: u64,
+        item: GeneratedItem,
+    }
+    let mut number = 0;
+    let mut ended = None;
+    while let Some(item) = text.next().await? {
+        ended = item.end;
+        let text = jsonrpc::notification(ITEM, &Item { id, number, item });
+        // The connection that nobody writes any more is gone, and with it this call.
+        drop(outbox.send(Out::Text(text, None)).await);
+        number += 1;
+    }
+    Ok(GeneratedText::new(model, ended, None, Some(number)))
+}

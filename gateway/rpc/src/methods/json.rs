@@ -1,0 +1,420 @@
+//! The methods as JSON-RPC, over HTTP and WebSocket.
+
+use std::{
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use http::StatusCode;
+use lineside_gateway_api::oip::{self, InferRequest};
+use lineside_gateway_core::{
+    auth::{Caller, Cost},
+    body::Reservation,
+    errors::Rejection,
+    explain::Flight,
+    headers,
+    inference::{Envelope, Inference, InferenceError},
+    request_context::RequestContext,
+    request_log::{LoggedRequest, RequestOutcome},
+    response::HttpResponse,
+    route,
+    shared::{has_run, shorter},
+    worker_pool,
+};
+use lineside_wire::{CallContext, Fault, FaultCode};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
+use tokio::time::Instant;
+
+use super::{
+    Params, RpcCall, RpcResult, answer_query, read,
+    table::{self, Row, Wire},
+    work,
+};
+use crate::{
+    discover,
+    jsonrpc::{self, Call, Document, Id, Outcome},
+    services::Shard,
+    socket::{Out, Outbox},
+};
+
+/// The notification with a part of a streamed result.
+pub(super) const ITEM: &str = "$/item";
+
+/// As much of a call's id as is written down: longer ones are none that anybody looks for.
+const ID_CHARS_MAX: usize = 64;
+
+/// `POST /rpc`.
+pub async fn answer(shard: &Shard, ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
+    let (bytes, room) = ctx.json().await?;
+    let _permit = ctx.enter()?;
+    let document = Document::read(&bytes);
+    let mut context = RpcContext::new(shard, ctx.caller, Wire::Http, ctx.arrived(), document.entries().len());
+    context.id = ctx.state.id.to_str().unwrap_or_default().to_owned();
+    (context.timeout, context.traceparent) = (ctx.timeout, headers::traceparent(&ctx.head.headers));
+    context.affinity = headers::affinity(&ctx.head.headers)?;
+    // The request has paid for its first call at the gateway, and has that one's place.
+    context.paid = AtomicBool::new(true);
+    let answered = document.answer(|call| context.call(call)).await;
+    // The request is no longer held, so the answer may take its room.
+    drop((bytes, room));
+    let mut answer = match answered {
+        Some(json) => {
+            let room = context.room(json.len())?;
+            HttpResponse::text(StatusCode::OK, "application/json", json).holding(room)
+        }
+        None => HttpResponse::text(StatusCode::NO_CONTENT, "application/json", Bytes::new()),
+    };
+    if let Some(flight) = context.worked() {
+        (answer.node, answer.attempts, answer.flight) = (flight.node, Some(flight.attempts), Some(flight));
+    }
+    Ok(answer)
+}
+
+/// What the calls of one request or message have together.
+pub(crate) struct RpcContext<'a> {
+    pub shard: &'a Shard,
+    pub caller: &'a Caller,
+    wire: Wire,
+    pub arrived: Instant,
+    /// The `X-Request-Id` of the request, or of the one that became the connection.
+    pub id: String,
+    /// Whether each inference is written down by itself: that of a single request is its own.
+    is_logged: bool,
+    /// The time that the request's head names.
+    pub timeout: Option<Duration>,
+    pub traceparent: Option<String>,
+    /// The key that draws its inferences to one node, where the head names one.
+    pub affinity: Option<String>,
+    /// Whether the next call is charged already, and has its place.
+    pub(crate) paid: AtomicBool,
+    /// Where the parts of a streamed result go; `None` where there are none.
+    pub items: Option<Outbox>,
+    /// Bytes that the results may still have; `None` of a single request, which only the gateway's room limits.
+    left: Mutex<Option<usize>>,
+    /// Who worked: one entry per inference.
+    work: Mutex<Vec<Flight>>,
+    /// The room of all answers.
+    room: Mutex<Option<Reservation>>,
+}
+
+impl<'a> RpcContext<'a> {
+    pub(crate) fn new(
+        shard: &'a Shard,
+        caller: &'a Caller,
+        wire: Wire,
+        arrived: Instant,
+        entries: usize,
+    ) -> Self {
+        // The results of a batch are held until the last of them is there, so together they may be as long as a body.
+        let left = (entries > 1).then_some(shard.shared.config().body_bytes_max);
+        Self {
+            shard,
+            caller,
+            wire,
+            arrived,
+            id: String::new(),
+            is_logged: wire == Wire::Socket || entries > 1,
+            timeout: None,
+            traceparent: None,
+            affinity: None,
+            paid: AtomicBool::new(false),
+            items: None,
+            left: Mutex::new(left),
+            work: Mutex::default(),
+            room: Mutex::default(),
+        }
+    }
+
+    fn record(&self, logged: &mut LoggedRequest, flight: Flight) {
+        logged.flight = Some(flight);
+        self.work.lock().unwrap_or_else(PoisonError::into_inner).push(flight);
+    }
+
+    /// Logs the attempts of a failed inference, and returns its fault.
+    pub(super) fn failed(&self, logged: &mut LoggedRequest, error: InferenceError) -> Fault {
+        error.flight().into_iter().for_each(|flight| self.record(logged, flight));
+        error.fault
+    }
+
+    fn keep(&self, more: Reservation) {
+        let mut room = self.room.lock().unwrap_or_else(PoisonError::into_inner);
+        match &mut *room {
+            Some(room) => room.join(more),
+            none => *none = Some(more),
+        }
+    }
+
+    /// The room of an answer so long. Results have theirs already; ids, errors and commas come to it.
+    ///
+    /// # Errors
+    /// There is none. What was called has run.
+    pub(crate) fn room(&self, answer: usize) -> Result<Reservation, Fault> {
+        let room = self.room.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let mut room = room.map_or_else(|| self.shard.shared.bodies.reserve(0), Ok)?;
+        room.cover(answer).map_err(has_run)?;
+        Ok(room)
+    }
+
+    /// Who worked for this request, when it was one inference: an answer's head can name only one.
+    pub(crate) fn worked(self) -> Option<Flight> {
+        match self.work.into_inner().unwrap_or_else(PoisonError::into_inner)[..] {
+            [only] => Some(only),
+            _ => None,
+        }
+    }
+
+    /// Takes `bytes` off what the results may have together.
+    fn spend(&self, bytes: usize) -> Result<(), Fault> {
+        let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(left) = &mut *left else { return Ok(()) };
+        match left.checked_sub(bytes) {
+            Some(rest) => *left = rest,
+            None => {
+                let text = "the results of the batch are longer together than a body may be (body_bytes_max): ask in \
+                            several batches";
+                return Err(has_run(Fault::new(FaultCode::LimitExceeded, text)));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl RpcContext<'_> {
+    /// Runs one call of its wire.
+    pub(crate) async fn call(&self, call: Call<'_>) -> Outcome {
+        let row = if self.paid.swap(false, Ordering::Relaxed) {
+            return self.run(table::find(&call.method, self.wire)?, &call).await;
+        } else {
+            self.shard.charge(self.caller, Cost::ONE)?;
+            table::find(&call.method, self.wire)?
+        };
+        let _permit = self.shard.shared.enter(self.caller.charged)?;
+        self.run(row, &call).await
+    }
+
+    async fn run(&self, row: &Row, call: &Call<'_>) -> Outcome {
+        let cluster = &*self.shard.cluster;
+        let shared = &*self.shard.shared;
+        let given = match read(shared, self.caller, row, &Json(call.params))? {
+            RpcCall::Query(query) => answer_query(self.shard, &query),
+            RpcCall::Work(asked) => {
+                let deadline = asked.deadline(shared, self.arrived, self.timeout);
+                work(cluster, asked, deadline).await?
+            }
+            RpcCall::Jobs(request) => {
+                RpcResult::Jobs(request.call(&self.shard.job_service(self.caller)).await?)
+            }
+            RpcCall::Ready(given) => *given,
+            RpcCall::Infer => {
+                let mut logged = self.logged(call);
+                let outcome = self.infer(call, &mut logged).await;
+                return self.end_logged(logged, outcome);
+            }
+            RpcCall::Generate => {
+                let mut logged = self.logged(call);
+                let outcome = self.generate(call, &mut logged).await;
+                return self.end_logged(logged, outcome);
+            }
+            RpcCall::Discover => {
+                return self.held(discover::document().to_owned(), shared.bodies.reserve(0)?);
+            }
+            // A WebSocket serves it before it comes here, and POST does not have it.
+            RpcCall::Watch => return Err(table::unserved(row)),
+        };
+        let json =
+            serde_json::to_string(&given.seen_by(shared, self.caller)).map_err(|error| broken(&error))?;
+        let room = shared.bodies.reserve(json.len())?;
+        self.held(json, room)
+    }
+
+    fn logged(&self, call: &Call<'_>) -> LoggedRequest {
+        let own = call.id.map_or("", |id| id.get()).trim_matches('"');
+        let own: String = own.chars().take(ID_CHARS_MAX).collect();
+        let route = if self.wire == Wire::Socket { route::RPC_SOCKET } else { route::RPC };
+        LoggedRequest::new(format!("{}/{own}", self.id), route, self.arrived)
+    }
+
+    fn end_logged(&self, logged: LoggedRequest, outcome: Outcome) -> Outcome {
+        if self.is_logged {
+            logged.end_as(&self.shard.shared, outcome.as_ref());
+        } else {
+            // The HTTP request is written down instead, but it has status 200 and names no model.
+            let ended =
+                outcome.as_ref().map_or_else(RequestOutcome::from, |_| RequestOutcome::well(StatusCode::OK));
+            logged.count(&self.shard.shared, &ended);
+        }
+        outcome
+    }
+
+    /// Returns the inference service for one call.
+    pub(super) fn inference(&self, logged: &mut LoggedRequest, extra: &Extra) -> Inference<'_> {
+        let traceparent = extra.traceparent().or_else(|| self.traceparent.clone());
+        let traceparent =
+            if self.is_logged { logged.trace(&self.shard.shared, traceparent) } else { traceparent };
+        let envelope = Envelope {
+            context: CallContext { traceparent, affinity: self.affinity.clone(), ..CallContext::default() },
+            // Every call has one, whatever its method.
+            has_permit: true,
+            ..Envelope::new(self.arrived, shorter(self.timeout, extra.timeout()))
+        };
+        Inference::new(&self.shard.gateway, self.caller, envelope)
+    }
+
+    async fn infer(&self, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
+        let bodies = &self.shard.shared.bodies;
+        let json_bytes = call.params.map_or(0, |params| params.get().len());
+        let (extra, request) = if worker_pool::is_large(json_bytes) {
+            // The worker owns what it reads. Copying takes a hundredth of the time that parsing does.
+            let (room, params) = (bodies.reserve(json_bytes)?, call.params.map(RawValue::to_owned));
+            worker_pool::run(json_bytes, move || (inference(params.as_deref()), room).0).await?
+        } else {
+            inference(call.params)?
+        };
+        let items = self.items.as_ref().zip(call.id).filter(|_| extra.stream);
+        if extra.stream && self.items.is_none() {
+            let text = "params: a streamed result needs the WebSocket at /rpc/ws: leave stream out";
+            return Err(Fault::new(FaultCode::InvalidParams, text));
+        }
+        logged.is_for(request.params.model.as_str());
+        let made = bodies.reserve(request.made)?;
+        if request.wants.any_binary() {
+            let text = "JSON-RPC carries no binary tensor data: ask for base64 (encoding), or use POST /v2/models/{model}/infer";
+            return Err(Fault::new(FaultCode::InvalidParams, text));
+        }
+        let (request, id, wants) = request.into_parts();
+        let outcome = self.inference(logged, &extra).infer(request).await;
+        let (reply, mut room) = outcome.map_err(|error| self.failed(logged, error))?;
+        self.record(logged, Flight::from(&reply.report));
+        drop(made);
+        let json_bytes = reply.payload.len().saturating_mul(oip::JSON_TIMES);
+        let write = move || {
+            let json = oip::write(reply, id.as_deref(), &wants)?.json;
+            room.grow(json.len()).map_err(has_run)?;
+            let json = String::from_utf8(json).map_err(|error| broken(&error))?;
+            Ok::<_, Fault>((RawValue::from_string(json).map_err(|error| broken(&error))?, room))
+        };
+        let (json, room) = worker_pool::run(json_bytes, write).await?;
+        match items {
+            Some((outbox, id)) => stream(outbox, id, json, room).await,
+            None => self.held_raw(json, room),
+        }
+    }
+
+    /// A result, and the room that it takes until it is written.
+    pub(super) fn held(&self, json: String, room: Reservation) -> Outcome {
+        self.held_raw(RawValue::from_string(json).map_err(|error| broken(&error))?, room)
+    }
+
+    fn held_raw(&self, json: Box<RawValue>, room: Reservation) -> Outcome {
+        self.spend(json.get().len())?;
+        self.keep(room);
+        Ok(json)
+    }
+}
+
+/// Reads the params of an inference. Pure.
+///
+/// # Errors
+/// Says in words which part of them is wrong, and what it should be.
+pub fn inference(params: Option<&RawValue>) -> Result<(Extra, InferRequest), Fault> {
+    let params = by_name(params)?;
+    Ok((Extra::read(params)?, oip::parse_named(params)?))
+}
+
+/// Sends the one part of a streamed result that a model gives today, and gives its end.
+async fn stream(outbox: &Outbox, id: Id<'_>, item: Box<RawValue>, room: Reservation) -> Outcome {
+    #[derive(Serialize)]
+    struct Item<'a> {
+        id: Id<'a>,
+        number: u64,
+        item: Box<RawValue>,
+    }
+    #[derive(Serialize)]
+    struct RequestOutcome {
+        items: u64,
+    }
+
+    let text = jsonrpc::notification(ITEM, &Item { id, number: 0, item });
+    // The connection that nobody writes any more is gone, and with it this call.
+    drop(outbox.send(Out::Text(text, Some(room))).await);
+    result(&RequestOutcome { items: 1 })
+}
+
+/// The params of a call as JSON.
+pub struct Json<'a>(pub Option<&'a RawValue>);
+
+impl Params for Json<'_> {
+    fn read<T: DeserializeOwned>(&self) -> Result<T, Fault> {
+        let invalid = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
+        serde_json::from_str(by_name(self.0)?).map_err(invalid)
+    }
+}
+
+/// The params of a method of this crate's own, such as `$/cancelRequest`.
+///
+/// # Errors
+/// They are others.
+pub fn params<'a, T: Deserialize<'a>>(params: Option<&'a RawValue>) -> Result<T, Fault> {
+    let invalid = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
+    serde_json::from_str(by_name(params)?).map_err(invalid)
+}
+
+/// A result of this crate's own.
+pub fn result<T: Serialize>(value: &T) -> Outcome {
+    serde_json::value::to_raw_value(value).map_err(|error| broken(&error))
+}
+
+/// What an inference's params have beside the Open Inference Protocol's: over a socket there is no head to say it.
+#[derive(Default, Deserialize)]
+pub struct Extra {
+    #[serde(default)]
+    timeout_ms: Option<u32>,
+    #[serde(default)]
+    traceparent: Option<String>,
+    #[serde(default)]
+    pub(super) stream: bool,
+}
+
+impl Extra {
+    /// # Errors
+    /// One of them is there and is none.
+    pub(super) fn read(params: &str) -> Result<Self, Fault> {
+        let extra: Self = serde_json::from_str(params)
+            .map_err(|error| Fault::new(FaultCode::InvalidParams, format!("params: {error}")))?;
+        match extra.timeout_ms {
+            Some(0) => {
+                let text = "params: timeout_ms must be a whole number of milliseconds, 1 or more";
+                Err(Fault::new(FaultCode::InvalidParams, text))
+            }
+            _ => Ok(extra),
+        }
+    }
+
+    pub(super) fn timeout(&self) -> Option<Duration> {
+        self.timeout_ms.map(|ms| Duration::from_millis(ms.into()))
+    }
+
+    pub(super) fn traceparent(&self) -> Option<String> {
+        headers::valid_traceparent(self.traceparent.as_deref()?)
+    }
+}
+
+/// The text of the params, which are given by name.
+pub(super) fn by_name(params: Option<&RawValue>) -> Result<&str, Fault> {
+    let params = params.map_or("{}", RawValue::get);
+    if params.starts_with('{') {
+        Ok(params)
+    } else {
+        let text = "params: give them by name, as an object";
+        Err(Fault::new(FaultCode::InvalidParams, text))
+    }
+}
+
+pub(super) fn broken(error: &dyn std::error::Error) -> Fault {
+    Fault::new(FaultCode::Internal, format!("the answer does not fit JSON: {error}"))
+}

@@ -1,0 +1,223 @@
+//! The same gateway over QUIC: calls of peers on the mesh, by the same table, limits and counters as HTTP.
+
+use std::{net::Ipv4Addr, sync::Arc};
+
+use bytes::Bytes;
+use lineside_gateway_core::{
+    auth::{Caller, Cost},
+    cluster::Cluster,
+    errors::invalid,
+    explain::Flight,
+    headers::{AFFINITY_BYTES_MAX, new_request_id},
+    inference::{Envelope, GenerationRequest, Inference, InferenceError, TensorRequest},
+    request_log::LoggedRequest,
+    route,
+};
+use lineside_gateway_jobs as jobs;
+use lineside_gateway_jobs::rpc::JobCall;
+use lineside_mesh::{Incoming, NotSent, Served, Service};
+use lineside_wire::{
+    Empty, Fault, FaultCode, GenerateParams, InferParams, ModelName, PayloadBuilder, decode_part, method,
+};
+use serde::de::DeserializeOwned;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    methods,
+    methods::{
+        Params, RpcCall, RpcResult, Work,
+        table::{self, Row, Wire},
+    },
+    services::{Services, Shard},
+};
+
+/// Serves the gateway's methods to peers. Anything else is refused as unknown: what a member serves beside them, such as
+/// `cluster.watch`, its own service takes out first.
+pub struct GatewayRpc {
+    shard: Arc<Shard>,
+}
+
+/// The params of a call as MessagePack.
+struct Part<'a>(&'a Bytes);
+
+impl Params for Part<'_> {
+    fn read<T: DeserializeOwned>(&self) -> Result<T, Fault> {
+        decode_part(self.0)
+    }
+}
+
+impl GatewayRpc {
+    /// A gateway to `cluster`, under the limits of `services`.
+    #[must_use]
+    pub fn new(cluster: Arc<dyn Cluster>, services: Arc<Services>) -> Self {
+        Self { shard: Shard::new(cluster, services, CancellationToken::new()) }
+    }
+
+    /// Answers for the jobs that are kept here.
+    fn jobs_of_here(&self, call: Incoming) -> Served {
+        let shard = Arc::clone(&self.shard);
+        Served::Later(Box::pin(async move {
+            let answered = match decode_part(&call.params) {
+                Ok(request) => jobs::remote::answer(&shard.gateway, shard.services.jobs(), request).await,
+                Err(fault) => Err(fault),
+            };
+            match answered {
+                Ok((head, body)) => {
+                    let mut payload = PayloadBuilder::new();
+                    payload.push(body);
+                    call.reply.answer(&head, None, payload);
+                }
+                Err(fault) => call.reply.fail(&fault, None),
+            }
+        }))
+    }
+
+    fn jobs(&self, call: Incoming, caller: &Caller, request: Box<JobCall>) -> Served {
+        let service = self.shard.job_service(caller);
+        Served::Later(Box::pin(
+            async move { finish(call, request.call(&service).await.map(RpcResult::Jobs)) },
+        ))
+    }
+
+    fn infer(&self, mut call: Incoming, caller: Caller) -> Served {
+        let shard = Arc::clone(&self.shard);
+        Served::Later(Box::pin(async move {
+            let decoded = decode_part::<InferParams>(&call.params)
+                .and_then(|params| Ok((begin(&shard, &params.model, &mut call)?, params)));
+            let ((mut logged, envelope), params) = match decoded {
+                Ok(decoded) => decoded,
+                Err(fault) => return call.reply.fail(&fault, None),
+            };
+            let mut payload = PayloadBuilder::new();
+            payload.push(call.payload);
+            let inference = Inference::new(&shard.gateway, &caller, envelope);
+            match inference.infer(TensorRequest::new(params, payload)).await {
+                Ok((answer, _room)) => {
+                    logged.flight = Some(Flight::from(&answer.report));
+                    logged.end_as(&shard.shared, Ok(()));
+                    let mut payload = PayloadBuilder::new();
+                    payload.push(answer.payload);
+                    call.reply.answer(&answer.result, Some(&answer.report), payload);
+                }
+                Err(error) => call.reply.fail(&failed(&shard, logged, error), None),
+            }
+        }))
+    }
+
+    fn generate(&self, mut call: Incoming, caller: Caller) -> Served {
+        let shard = Arc::clone(&self.shard);
+        Served::Later(Box::pin(async move {
+            let decoded = decode_part::<GenerateParams>(&call.params).and_then(|params| {
+                let begun = begin(&shard, &params.model, &mut call)?;
+                let (params, prompt) = params.received(std::mem::take(&mut call.payload))?;
+                Ok((begun, GenerationRequest::forwarded(params, prompt, &shard.cluster.models())))
+            });
+            let mut reply = call.reply;
+            let ((mut logged, envelope), request) = match decoded {
+                Ok(decoded) => decoded,
+                Err(fault) => return reply.fail(&fault, None),
+            };
+            let mut text = match Inference::new(&shard.gateway, &caller, envelope).generate(request).await {
+                Ok(text) => text,
+                Err(error) => return reply.fail(&failed(&shard, logged, error), None),
+            };
+            logged.flight = Some(text.flight());
+            logged.end_as(&shard.shared, Ok(()));
+            loop {
+                match text.next().await {
+                    Ok(Some(item)) => match reply.item(&item, PayloadBuilder::new()).await {
+                        Ok(()) => {}
+                        Err(NotSent::Gone) => return,
+                        Err(NotSent::TooLong(fault)) => return reply.fail(&fault, None),
+                    },
+                    Ok(None) => return reply.answer(&Empty {}, None, PayloadBuilder::new()),
+                    Err(fault) => return reply.fail(&fault, None),
+                }
+            }
+        }))
+    }
+
+    fn work(&self, call: Incoming, caller: &Caller, work: Work) -> Served {
+        let cluster = Arc::clone(&self.shard.cluster);
+        let shared = Arc::clone(&self.shard.shared);
+        let client = caller.charged;
+        Served::Later(Box::pin(async move {
+            let _permit = match shared.enter(client) {
+                Ok(place) => place,
+                Err(fault) => return call.reply.fail(&fault, None),
+            };
+            let left = call.deadline.map(|deadline| deadline - call.arrived);
+            let deadline = work.deadline(&shared, call.arrived, left);
+            finish(call, methods::work(&*cluster, work, deadline).await);
+        }))
+    }
+
+    /// The call's row, and who calls, once it is charged.
+    fn admit(&self, call: &Incoming) -> Result<(&'static Row, Caller), Fault> {
+        // Who calls is told by its certificate alone, so nobody asks where it is.
+        let caller = self.shard.shared.peer(&call.peer, Ipv4Addr::UNSPECIFIED.into());
+        // Models are charged where they are run.
+        self.shard.charge(&caller, Cost::ONE)?;
+        Ok((table::find(&call.method, Wire::Quic)?, caller))
+    }
+}
+
+/// Begins the log entry of an inference that a peer asks for, and returns its envelope.
+fn begin(shard: &Shard, model: &ModelName, call: &mut Incoming) -> Result<(LoggedRequest, Envelope), Fault> {
+    if shard.shared.is_leaving() {
+        return Err(Fault::new(FaultCode::Draining, "this gateway is leaving: ask another"));
+    }
+    let mut context = std::mem::take(&mut call.context);
+    if context.affinity.as_ref().is_some_and(|key| key.len() > AFFINITY_BYTES_MAX) {
+        return Err(invalid(format!(
+            "the affinity of a call is a text of at most {AFFINITY_BYTES_MAX} bytes"
+        )));
+    }
+    // It has no id but that of its trace.
+    let of_trace = context.traceparent.as_deref().and_then(|text| text.split('-').nth(1)).map(str::to_owned);
+    let id = of_trace.unwrap_or_else(|| new_request_id().to_str().unwrap_or_default().to_owned());
+    let mut logged = LoggedRequest::new(id, route::QUIC, call.arrived);
+    logged.is_for(model.as_str());
+    context.traceparent = logged.trace(&shard.shared, context.traceparent.take());
+    let timeout = call.deadline.map(|deadline| deadline - call.arrived);
+    let unpaid_bytes = call.payload.len() as u64;
+    Ok((logged, Envelope { context, unpaid_bytes, ..Envelope::new(call.arrived, timeout) }))
+}
+
+/// Logs a failed inference, and returns its fault.
+fn failed(shard: &Shard, mut logged: LoggedRequest, error: InferenceError) -> Fault {
+    logged.flight = error.flight();
+    logged.end_as::<()>(&shard.shared, Err(&error.fault));
+    error.fault
+}
+
+fn finish(call: Incoming, outcome: Result<RpcResult, Fault>) {
+    match outcome {
+        Ok(given) => call.reply.answer(&given, None, PayloadBuilder::new()),
+        Err(fault) => call.reply.fail(&fault, None),
+    }
+}
+
+impl Service for GatewayRpc {
+    fn serve(&self, call: Incoming) -> Served {
+        if call.method == method::JOBS_FORWARD {
+            return self.jobs_of_here(call);
+        }
+        let asked = self.admit(&call).and_then(|(row, caller)| {
+            let asked = methods::read(&self.shard.shared, &caller, row, &Part(&call.params))?;
+            Ok((asked, row, caller))
+        });
+        let outcome = match asked {
+            Ok((RpcCall::Query(query), ..)) => Ok(methods::answer_query(&self.shard, &query)),
+            Ok((RpcCall::Work(work), _, caller)) => return self.work(call, &caller, work),
+            Ok((RpcCall::Jobs(request), _, caller)) => return self.jobs(call, &caller, request),
+            Ok((RpcCall::Ready(given), ..)) => Ok(*given),
+            Ok((RpcCall::Infer, _, caller)) => return self.infer(call, caller),
+            Ok((RpcCall::Generate, _, caller)) => return self.generate(call, caller),
+            Ok((RpcCall::Watch | RpcCall::Discover, row, _)) => Err(table::unserved(row)),
+            Err(fault) => Err(fault),
+        };
+        finish(call, outcome);
+        Served::Done
+    }
+}

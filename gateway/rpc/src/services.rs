@@ -1,0 +1,66 @@
+//! The services that lie above the core: jobs, and the feed of the web UI.
+
+use std::{
+    ops::Deref,
+    sync::{Arc, OnceLock},
+};
+
+use lineside_gateway_core::{auth::Caller, cluster::Cluster, gateway::Gateway, shared::Shared};
+use lineside_gateway_jobs::{JobService, Jobs};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use crate::feed::Feed;
+
+/// Everything that the shards of one gateway have in common.
+pub struct Services {
+    /// Settings, keys, limits and counters.
+    pub shared: Arc<Shared>,
+    jobs: OnceLock<Arc<Jobs>>,
+    pub feed: Feed,
+}
+
+impl Services {
+    /// Creates the services of a gateway that accepts no jobs yet.
+    #[must_use]
+    pub fn new(shared: Arc<Shared>) -> Arc<Self> {
+        Arc::new(Self { shared, jobs: OnceLock::new(), feed: Feed::default() })
+    }
+
+    /// Has the gateway accept jobs. Call it before the server starts; a second call changes nothing.
+    pub fn set_jobs(&self, jobs: Arc<Jobs>) {
+        let _the_first_stays = self.jobs.set(jobs);
+    }
+
+    /// Returns the jobs of this gateway, if it accepts any.
+    pub fn jobs(&self) -> Option<&Arc<Jobs>> {
+        self.jobs.get()
+    }
+}
+
+/// One thread's gateway with the services above it.
+pub struct Shard {
+    pub gateway: Arc<Gateway>,
+    pub services: Arc<Services>,
+}
+
+impl Shard {
+    /// Creates a shard that calls nodes through `cluster`, and shuts down when `leaving` is cancelled.
+    pub fn new(cluster: Arc<dyn Cluster>, services: Arc<Services>, leaving: CancellationToken) -> Arc<Self> {
+        let shared = Arc::clone(&services.shared);
+        let gateway = Arc::new(Gateway { cluster, shared, leaving, sockets: TaskTracker::new() });
+        Arc::new(Self { gateway, services })
+    }
+
+    /// Returns the job service for one caller.
+    pub fn job_service(&self, caller: &Caller) -> JobService {
+        JobService::new(&self.gateway, self.services.jobs(), caller)
+    }
+}
+
+impl Deref for Shard {
+    type Target = Gateway;
+
+    fn deref(&self) -> &Gateway {
+        &self.gateway
+    }
+}

@@ -1,0 +1,189 @@
+//! The files of the page, which are part of the binary: `gateway/web`.
+
+use std::{io::Write as _, sync::OnceLock};
+
+use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
+use flate2::{Compression, write::GzEncoder};
+use http::{HeaderValue, StatusCode, header, request::Parts};
+use lineside_gateway_core::{codec, errors::Rejection, response::HttpResponse};
+
+const HTML: &str = "text/html; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+const STYLE: &str = "text/css; charset=utf-8";
+const IMAGE: &str = "image/svg+xml";
+
+/// What a browser may do for the page: run its files, ask this gateway, and show pictures that somebody chose. Texts never
+/// become markup, whatever the page's code does with them.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' blob:; \
+                      form-action 'none'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
+                      trusted-types 'none'";
+
+/// Where the page names its modules, so that a browser fetches all of them at once.
+const MODULES: &str = "<!-- modules -->";
+
+macro_rules! files {
+    ($($name:literal: $media:ident),* $(,)?) => {
+        [$(($name, $media, include_str!(concat!("../web/", $name)))),*]
+    };
+}
+
+/// Each file with its name and type. The first is the page itself, at `/`.
+const FILES: [(&str, &str, &str); 20] = files![
+    "index.html": HTML,
+    "page.css": STYLE,
+    "icon.svg": IMAGE,
+    "main.js": SCRIPT,
+    "dom.js": SCRIPT,
+    "live.js": SCRIPT,
+    "words.js": SCRIPT,
+    "en.js": SCRIPT,
+    "de.js": SCRIPT,
+    "zh.js": SCRIPT,
+    "health.js": SCRIPT,
+    "chart.js": SCRIPT,
+    "parts.js": SCRIPT,
+    "now.js": SCRIPT,
+    "machines.js": SCRIPT,
+    "models.js": SCRIPT,
+    "try.js": SCRIPT,
+    "snippets.js": SCRIPT,
+    "requests.js": SCRIPT,
+    "jobs.js": SCRIPT,
+];
+
+/// A file as it is sent.
+struct File {
+    media: &'static str,
+    plain: Bytes,
+    packed: Bytes,
+    /// Names these contents: a browser that has them asks whether they are still those.
+    tag: HeaderValue,
+}
+
+impl File {
+    fn new(media: &'static str, text: &str) -> Self {
+        let hash = digest(&SHA256, text.as_bytes());
+        let tag: String = hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+        let mut packer = GzEncoder::new(Vec::new(), Compression::best());
+        packer.write_all(text.as_bytes()).expect("writing to memory does not fail");
+        Self {
+            media,
+            plain: Bytes::copy_from_slice(text.as_bytes()),
+            packed: packer.finish().expect("writing to memory does not fail").into(),
+            tag: HeaderValue::try_from(format!("\"{tag}\"")).expect("digits are legal"),
+        }
+    }
+}
+
+/// Each is packed when it is first asked for, which takes a millisecond at most.
+static PACKED: [OnceLock<File>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
+
+/// The page itself, or the file of it that the path names.
+///
+/// # Errors
+/// 404: there is no such file.
+pub(crate) fn file(head: &Parts) -> Result<HttpResponse, Rejection> {
+    let name = head.uri.path().trim_end_matches('/').rsplit('/').next().filter(|name| !name.is_empty());
+    let at = name.map_or(Some(0), |name| FILES.iter().position(|(own, ..)| *own == name));
+    let at = at.ok_or_else(|| {
+        Rejection::new(
+            StatusCode::NOT_FOUND,
+            "NOT_FOUND",
+            "the page has no file of this name; it begins at /",
+        )
+    })?;
+    let (_, media, text) = FILES[at];
+    let File { media, plain, packed, tag } = PACKED[at].get_or_init(|| match at {
+        0 => File::new(media, &text.replace(MODULES, &modules())),
+        _ => File::new(media, text),
+    });
+    let headers = [
+        (header::ETAG, tag.clone()),
+        // Asked for again each time, since another release may be served.
+        (header::CACHE_CONTROL, HeaderValue::from_static("no-cache")),
+        (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
+        (header::REFERRER_POLICY, HeaderValue::from_static("no-referrer")),
+        (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+        (header::VARY, HeaderValue::from_static("accept-encoding")),
+    ];
+    let is_known = head.headers.get_all(header::IF_NONE_MATCH).iter().any(|known| knows(known, tag));
+    let takes_packed = codec::accepted(&head.headers).takes_gzip();
+    let mut answer = match (is_known, takes_packed) {
+        (true, _) => HttpResponse::text(StatusCode::NOT_MODIFIED, "", Bytes::new()),
+        (false, true) => HttpResponse::text(StatusCode::OK, media, packed.clone()),
+        (false, false) => HttpResponse::text(StatusCode::OK, media, plain.clone()),
+    };
+    answer.headers.extend(headers);
+    if takes_packed && !is_known {
+        answer.headers.push((header::CONTENT_ENCODING, HeaderValue::from_static("gzip")));
+    }
+    Ok(answer)
+}
+
+/// Whether a browser has these contents already. A proxy that packed them anew marks their name as weak.
+fn knows(known: &HeaderValue, tag: &HeaderValue) -> bool {
+    let known = known.to_str().unwrap_or_default().split(',');
+    known.map(|one| one.trim().trim_start_matches("W/")).any(|one| one == tag)
+}
+
+/// Has a browser fetch all modules side by side: it would find one after the other.
+fn modules() -> String {
+    let names = FILES.iter().filter(|(_, media, _)| *media == SCRIPT).map(|(name, ..)| name);
+    names.map(|name| format!("<link rel=\"modulepreload\" href=\"/page/{name}\">\n")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderName;
+
+    use super::*;
+
+    /// All that a browser fetches for the page, in bytes: it comes within a moment over a factory's radio, too.
+    const PACKED_BYTES_MAX: usize = 100_000;
+
+    fn get(path: &str, headers: &[(HeaderName, &str)]) -> Result<HttpResponse, Rejection> {
+        let mut request = http::Request::get(path);
+        for (name, value) in headers {
+            request = request.header(name, *value);
+        }
+        file(&request.body(()).expect("a request").into_parts().0)
+    }
+
+    #[test]
+    fn the_page_is_small_and_names_all_its_modules() {
+        let bytes: usize = (0..FILES.len())
+            .map(|at| {
+                let path = if at == 0 { "/".to_owned() } else { format!("/page/{}", FILES[at].0) };
+                assert_eq!(get(&path, &[]).expect("it is there").status, StatusCode::OK, "{path}");
+                PACKED[at].get().expect("it was asked for").packed.len()
+            })
+            .sum();
+        assert!(bytes < PACKED_BYTES_MAX, "{bytes} bytes");
+        let page = std::str::from_utf8(&PACKED[0].get().expect("it was asked for").plain).expect("a text");
+        for (name, media, text) in FILES {
+            assert!(media != SCRIPT || page.contains(&format!("/page/{name}\"")), "{name}");
+            assert!(!text.contains("https://") && !text.contains("//cdn"), "{name} names another host");
+        }
+    }
+
+    #[test]
+    fn a_browser_that_has_a_file_is_not_sent_it_again() {
+        let first = get("/page/main.js", &[(header::ACCEPT_ENCODING, "gzip, br")]).expect("a file");
+        let header =
+            |answer: &HttpResponse, name| answer.headers.iter().find(|(own, _)| own == name).cloned();
+        assert!(header(&first, &header::CONTENT_ENCODING).is_some());
+        let (_, tag) = header(&first, &header::ETAG).expect("a tag");
+        let tag = tag.to_str().expect("a text");
+        for known in [tag.to_owned(), format!("\"other\", W/{tag}")] {
+            let again = get("/page/main.js", &[(header::IF_NONE_MATCH, &known)]).expect("an answer");
+            assert_eq!(again.status, StatusCode::NOT_MODIFIED, "{known}");
+        }
+        let other = get("/page/main.js", &[(header::IF_NONE_MATCH, "\"other\"")]).expect("a file");
+        assert_eq!(other.status, StatusCode::OK);
+        assert_eq!(
+            get("/page/other.js", &[]).err().map(|rejection| rejection.status),
+            Some(StatusCode::NOT_FOUND)
+        );
+    }
+}
