@@ -2,7 +2,7 @@
 
     onnxruntime.py MACHINE DIRECTORY      for example: onnxruntime.py aarch64 target/package/onnxruntime
 
-The version and the hashes are those in node/src/runtime/pin.rs.
+The version and the hashes are those in node/runtime/src/library/pin.rs.
 """
 
 import hashlib
@@ -13,7 +13,7 @@ import sys
 import tempfile
 import zipfile
 
-PIN = pathlib.Path(__file__).parents[2] / "node/src/runtime/pin.rs"
+PIN = pathlib.Path(__file__).parents[2] / "node/runtime/src/library/pin.rs"
 LICENCES = ["LICENSE", "ThirdPartyNotices.txt"]
 
 

@@ -10,9 +10,8 @@ use std::{sync::Arc, time::Duration};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
+use lineside_node_repository::settings::Cache;
 use lineside_wire::{InferParams, Parameter, Tensor};
-
-use crate::settings::Cache;
 
 /// An answer that is larger than this part of the cache is not kept: it would drive out too many others.
 const PART_OF_CACHE: u64 = 8;

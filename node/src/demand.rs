@@ -4,9 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use lineside_node_repository::VersionId;
 use tokio::time::Instant;
-
-use crate::repository::VersionId;
 
 /// Most calls that wait for models to be loaded. Each holds its tensors; a model that loads has a queue that is not
 /// longer.

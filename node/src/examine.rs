@@ -11,19 +11,22 @@ use std::{
     sync::Arc,
 };
 
+use lineside_node_repository as repository;
+use lineside_node_repository::{
+    Files, RefusedEntry, VersionId,
+    gguf::GgufFacts,
+    policy, scan,
+    settings::{Settings, Source},
+};
+use lineside_node_runtime::{
+    backend::{Backend, OnnxRuntime},
+    validation::ValidationConfig,
+};
+use lineside_node_tasks::{effective_settings, schema};
 use lineside_wire::{EngineInfo, ModelName, ModelVersion, TensorSpec};
 use serde::Serialize;
 
-use crate::{
-    engine::{Engine, OnnxRuntime},
-    generate::GgufFacts,
-    opening::ModelOpener,
-    policy,
-    repository::{self, Files, RefusedEntry, VersionId},
-    scan,
-    settings::{Settings, Source, effective, sample},
-    trial::TrialConfig,
-};
+use crate::opening::ModelOpener;
 
 /// How models are opened, to see whether they run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,7 +34,7 @@ pub struct Opening {
     /// ONNX Runtime's library.
     pub library: PathBuf,
     /// How they are tried first; `None` opens them in this process alone, which a model may end.
-    pub trial: Option<TrialConfig>,
+    pub trial: Option<ValidationConfig>,
 }
 
 /// A repository as it was found.
@@ -185,19 +188,13 @@ pub fn examine_one(
     look(models, opener.as_ref(), Some(name))
 }
 
-/// A settings file of a model with every key, its default and what it means.
-#[must_use]
-pub fn sample_settings() -> String {
-    sample()
-}
-
 fn opener(models: &Path, opening: &Opening) -> Result<ModelOpener, ExamineError> {
     let Opening { library, trial } = opening.clone();
     let engine = OnnxRuntime::load(&library)
         .map_err(|error| ExamineError::Library { path: library.clone(), reason: error.to_string() })?;
     // One session is enough to see, and nothing of it is kept.
     let sessions = NonZeroUsize::MIN;
-    let engine: Arc<dyn Engine> = Arc::new(engine);
+    let engine: Arc<dyn Backend> = Arc::new(engine);
     Ok(ModelOpener {
         engine,
         repository: models.to_owned(),
@@ -215,7 +212,7 @@ fn look(
     only: Option<&str>,
 ) -> Result<Examination, ExamineError> {
     let unreadable = |error| ExamineError::Repository { path: models.to_owned(), error };
-    let scan = repository::read(models, &BTreeSet::new()).map_err(unreadable)?;
+    let scan = repository::read(models, &BTreeSet::new(), schema()).map_err(unreadable)?;
     let wanted = scan.models.iter().filter(|(name, _)| only.is_none_or(|only| only == name.as_str()));
     let examined = wanted.map(|(name, found)| {
         let files = |version: &ModelVersion| scan.files(&VersionId { name: name.clone(), version: *version });
@@ -263,14 +260,14 @@ fn model(
     ExaminedModel {
         name,
         source: source.path().map(str::to_owned),
-        settings: effective(&settings),
+        settings: effective_settings(&settings),
         warnings: source.warnings().to_vec(),
         versions: judged(opener, &settings, versions),
     }
 }
 
 fn read(root: &Path, place: &Path) -> Result<(Source, Settings), String> {
-    let (source, settings) = Source::read(root, place)?;
+    let (source, settings) = Source::read(root, place, schema())?;
     settings.check(None).map_err(|wrong| source.tell(&wrong))?;
     Ok((source, settings))
 }

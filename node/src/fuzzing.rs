@@ -10,7 +10,7 @@ const REASON_BYTES_MAX: usize = 2048;
 /// # Panics
 /// A reason repeats what the file says without measure.
 pub fn model(bytes: &[u8]) -> bool {
-    is_taken(crate::scan::refusal(bytes))
+    is_taken(lineside_node_repository::scan::refusal(bytes))
 }
 
 /// The bytes of a language model in the form of llama.cpp, likewise.
@@ -18,7 +18,7 @@ pub fn model(bytes: &[u8]) -> bool {
 /// # Panics
 /// As [`model`].
 pub fn gguf(bytes: &[u8]) -> bool {
-    is_taken(crate::generate::gguf::refusal(bytes))
+    is_taken(lineside_node_repository::gguf::refusal(bytes))
 }
 
 fn is_taken(reason: Option<String>) -> bool {

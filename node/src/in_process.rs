@@ -20,9 +20,9 @@ use lineside_wire::{
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
+    cancellation::Canceller,
     rollout::RolloutReply,
     service::{ModelCall, NodeService},
-    watch::Watch,
 };
 
 /// Longest texts of a request, in bytes, with which its document is certain to be shorter than one may be. What is longer
@@ -118,7 +118,7 @@ pub struct InProcessCall {
     answer: oneshot::Receiver<Result<Inferred, Failed>>,
     cancelled: Cancelled,
     /// Looks after calls that nobody waits for any more.
-    watch: Arc<Watch>,
+    watch: Arc<Canceller>,
     is_answered: bool,
 }
 

@@ -12,7 +12,7 @@
 //! the answers are the same, bit for bit. All else (queue, joining, tasks, state, limits) stays in the node, where the session
 //! behind a worker is exchanged while it serves. A model that nothing is held against costs two bytes written for each run.
 //!
-//! [`Isolation`] stands between the node and its [`Engine`], so nothing else knows where a model runs.
+//! [`Isolation`] stands between the node and its [`Backend`], so nothing else knows where a model runs.
 
 mod child;
 mod movable;
@@ -35,6 +35,15 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use lineside_node_repository::{
+    Signature,
+    scan::{ScanError, ScannedModel},
+    settings::ModelLimits,
+};
+use lineside_node_runtime::backend::{
+    Backend, OpenError, OpenedSessions, Options, RunError, STACK_BYTES, Session, Stopper,
+    providers::is_device,
+};
 use lineside_wire::{Isolation as WireIsolation, ModelInfo, ModelState, Tensor};
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -46,16 +55,7 @@ use self::{
     verdicts::{SUSPECT_FOR, Verdicts},
     wire::{OpenedModel, Order},
 };
-use crate::{
-    engine::{
-        Engine, OpenError, Opened, Options, RunError, STACK_BYTES, Session, Signature, Stopper,
-        providers::is_device,
-    },
-    model::ThreadGuard,
-    scan::{ScanError, ScannedModel},
-    settings::ModelLimits,
-    statistics::now_ms,
-};
+use crate::{model::ThreadGuard, statistics::now_ms};
 
 /// When a model is tried again that could not be opened where it belongs.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -74,7 +74,7 @@ pub struct IsolationConfig {
 /// An engine whose models run where it is safe.
 pub(crate) struct Isolation {
     me: Weak<Self>,
-    engine: Arc<dyn Engine>,
+    engine: Arc<dyn Backend>,
     config: IsolationConfig,
     library: PathBuf,
     /// Where the processes of one version find the file that holds its weights in memory once.
@@ -106,7 +106,7 @@ impl Isolation {
     /// Reads what the process before has left, and begins to look after where models run.
     pub(crate) fn start(
         config: IsolationConfig,
-        engine: Arc<dyn Engine>,
+        engine: Arc<dyn Backend>,
         (library, cache): (PathBuf, Option<PathBuf>),
         changed: Box<dyn Fn() + Send + Sync>,
         alive: ThreadGuard,
@@ -239,7 +239,7 @@ impl Isolation {
         Ok(())
     }
 
-    fn open_at(&self, isolate: bool, model: &Path, options: &Options) -> Result<Opened, OpenError> {
+    fn open_at(&self, isolate: bool, model: &Path, options: &Options) -> Result<OpenedSessions, OpenError> {
         if isolate {
             return self.open_isolated(model, options);
         }
@@ -251,10 +251,10 @@ impl Isolation {
                 None => session,
             }
         };
-        Ok(Opened { sessions: opened.sessions.into_iter().map(note).collect(), ..opened })
+        Ok(OpenedSessions { sessions: opened.sessions.into_iter().map(note).collect(), ..opened })
     }
 
-    fn open_isolated(&self, model: &Path, options: &Options) -> Result<Opened, OpenError> {
+    fn open_isolated(&self, model: &Path, options: &Options) -> Result<OpenedSessions, OpenError> {
         let of = Weak::clone(&self.me);
         let of_model = model.to_owned();
         let sha256 = options.sha256.clone();
@@ -288,16 +288,16 @@ impl Isolation {
             session.opened().map_err(OpenError::Isolated)?;
             sessions.push(Box::new(session));
         }
-        Ok(Opened { sessions, provider, warnings })
+        Ok(OpenedSessions { sessions, provider, warnings })
     }
 }
 
-impl Engine for Isolation {
+impl Backend for Isolation {
     fn scan(&self, model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanError> {
         self.engine.scan(model, limits)
     }
 
-    fn open(&self, model: &Path, options: &Options) -> Result<Opened, OpenError> {
+    fn open(&self, model: &Path, options: &Options) -> Result<OpenedSessions, OpenError> {
         let isolate = self.of(&options.sha256).is_some();
         let opened = self.open_at(isolate, model, options)?;
         let mut sessions = Vec::new();
@@ -316,7 +316,7 @@ impl Engine for Isolation {
         self.state().loads.push(Arc::new(load));
         // What is known of it may have changed meanwhile.
         self.look();
-        Ok(Opened { sessions, ..opened })
+        Ok(OpenedSessions { sessions, ..opened })
     }
 
     fn library(&self) -> String {

@@ -1,12 +1,12 @@
-//! Running models: repository, queue, engine.
+//! The node: serves the models of a repository to its peers.
 //!
 //! ```text
-//!   infer ──> service ──> task ────> queue ──> scheduler, batcher ──> worker ──> task ───> engine ──> answer
+//!   infer ──> service ──> task ────> queue ──> scheduler, batcher ──> worker ──> task ───> backend ─> answer
 //!             decodes     fits the   a place   who is next,           a thread   tensors   ONNX
 //!                         model?     or "busy" who joins?             a session  of it     Runtime
 //!
 //!   start, models.load, models.unload,  ──> loader ──> repository, reload (plan) ──> opening ──> loaded_models: what
-//!   a changed file, a call that waits       a thread   what lies there, what now     engine      serves, what not, why
+//!   a changed file, a call that waits       a thread   what lies there, what now     backend     serves, what not, why
 //! ```
 //!
 //! Everything up to the place in the queue happens on the network's thread and takes microseconds; the run and its
@@ -16,17 +16,19 @@
 //! Limits: a node's waiting calls ([`NodeConfig::queue_max`]), 60 seconds for a call without a deadline, 1,024
 //! versions that serve, 2 GiB of a model file, 256 tensors and 64 MiB a call each way, 16 waiting orders to load or
 //! unload, 256 calls that wait for a model to be loaded. Texts are UTF-8, as ONNX has them.
-//! An image has at most 50 megapixels, a call to embed at most 2048 texts; `task.rs` and the files below it name their
-//! other limits.
 //!
-//! **Invariants:** only `engine.rs` and its folder name `ort`, only `task/picture.rs` names `image`, only `task/tokenizer.rs`
-//! and `generate/tokens.rs` name `tokenizers`, only `reload.rs` names `notify`, only `settings/` reads TOML. A call that
-//! was accepted is answered, whatever the engine does: a panic in it costs the calls of one run and one session, which is
+//! The crates of the node, each of which knows only those to its left:
+//!
+//! ```text
+//!   repository ◄── runtime ◄──┬── tasks ───────┬◄── node
+//!                             └── generation ──┘
+//! ```
+//!
+//! **Invariants:** only `reload.rs` names `notify`. No other crate of the workspace names the four below this one. A call that
+//! was accepted is answered, whatever the backend does: a panic in it costs the calls of one run and one session, which is
 //! opened anew. A model that does not load is listed with its reason and changes nothing for the others. No lock is on the
 //! path of a call, but for a look-up among the sequences of a model with a state, in `pending_loads` for a model that is not
-//! loaded, and in `rollout` while a new version proves itself. No link leads out of the repository, and no file that a model
-//! names for its weights lies outside its own directory: `scan` looks before ONNX Runtime does. This crate knows no gateway and
-//! no HTTP.
+//! loaded, and in `rollout` while a new version proves itself. This crate knows no gateway and no HTTP.
 //!
 //! ```no_run
 //! # use std::{num::NonZeroUsize, time::Duration};
@@ -61,68 +63,67 @@
 
 mod batcher;
 mod cache;
-mod check;
+mod cancellation;
 mod demand;
-mod digest;
-mod engine;
 mod examine;
-mod foreign;
 pub mod fuzzing;
-mod generate;
-mod golden;
 mod in_process;
 mod isolation;
 mod joining;
-mod load_check;
 mod loaded_models;
 mod loader;
-mod measure;
-mod memory;
 mod model;
 mod node;
 mod opening;
 mod pending_loads;
-mod policy;
 mod queue;
 mod reload;
-mod repository;
 mod rollout;
-pub mod runtime;
-mod scan;
 mod scheduler;
 mod sequence;
 mod service;
-mod settings;
 mod statistics;
-mod subprocess;
-mod task;
 #[cfg(test)]
 mod tests;
-pub mod trial;
-mod watch;
+pub mod validation;
 mod worker;
+
+use std::{io, path::Path};
+
+use lineside_node_tasks::schema;
 
 pub use examine::{
     Examination, ExamineError, ExaminedModel, ExaminedVersion, FileFacts, NoModel, Opening, Outlook, examine,
-    examine_one, sample_settings,
-};
-pub use generate::{
-    AnswerBegun, ChatMessage, FinishReason, Finished, FolderError, GenerateRequest, GeneratedToken,
-    Generation, Generator, GeneratorConfig, GeneratorError, GeneratorInfo, GgufFacts, LikelyToken, Logprobs,
-    Prompt, ResponseFormat, Sampling, SamplingOptions, SchemaTrial, TemplateOptions, ToolCall, ToolChoice,
-    Usage, is_language_model,
+    examine_one,
 };
 pub use in_process::{Failed, InProcessCall, Inferred};
 pub use isolation::{IsolationConfig, isolated};
-pub use load_check::LoadCheck;
+pub use lineside_node_generation::SchemaValidator;
+pub use lineside_node_repository::{
+    ClusterModels, LocalVersion, REMOVED, RefusedEntry, Replica, RepositoryVersion, VersionFiles,
+    WithheldVersion, gguf::GgufFacts, load_check::LoadCheck, received_path,
+};
+pub use lineside_node_runtime::{library as runtime, threads::yield_to_the_network};
+pub use lineside_node_tasks::sample_settings;
 pub use loader::{Capabilities, is_by_order};
 pub use node::{Node, NodeConfig, NodeError};
 pub use reload::ModelControl;
-pub use repository::{
-    ClusterModels, CopiedVersion, LocalVersion, REMOVED, RefusedEntry, RepositoryVersion, VersionFiles,
-    WithheldVersion, received_path,
-};
 pub use rollout::RolloutWord;
 pub use service::NodeService;
 pub use statistics::ModelUsage;
-pub use worker::yield_to_the_network;
+
+/// Finds the files of the version at `path`: see [`LocalVersion::find`].
+///
+/// # Errors
+/// There is no model; the text says what is wrong.
+pub fn local_version(path: &Path) -> Result<LocalVersion, String> {
+    LocalVersion::find(path, schema())
+}
+
+/// Lists the versions in a repository, by name and number.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn repository_versions(repository: &Path) -> io::Result<Vec<RepositoryVersion>> {
+    RepositoryVersion::list(repository, schema())
+}

@@ -11,16 +11,15 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use lineside_node_repository::{
+    MODELS_MAX, RefusedEntry, RepositoryVersion, Signature, VersionFiles, VersionId, clipped,
+};
 use lineside_wire::{
     Fault, FaultCode, ModelInfo, ModelName, ModelState, ModelStatistics, ModelVersion, StatisticsParams,
 };
 use tokio::sync::watch;
 
-use crate::{
-    engine::{Signature, clipped},
-    model::Model,
-    repository::{MODELS_MAX, RefusedEntry, RepositoryVersion, VersionFiles, VersionId},
-};
+use crate::model::Model;
 
 /// Longest reason in a list, in characters.
 const REASON_CHARS_MAX: usize = 500;

@@ -21,23 +21,24 @@ use std::{
 use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, after, at, never, select};
 use lineside_mesh::Responder;
+use lineside_node_repository as repository;
+use lineside_node_repository::{
+    ClusterModels, Files, Scan, Stamps, VERSIONS_MAX, VersionId, gguf, load_check::LoadCheck,
+};
+use lineside_node_runtime::backend::guarded;
 use lineside_wire::{ModelName, ModelParams, ModelState, ModelVersion, NodeId};
 use tokio::{sync::oneshot, time::Instant};
 use tracing::{debug, error, info, warn};
 
 use crate::{
-    engine::guarded,
-    generate::gguf,
-    load_check::LoadCheck,
+    cancellation::Canceller,
     loaded_models::LoadedModels,
     model::{Model, ThreadGuard},
     opening::ModelOpener,
     pending_loads::PendingLoads,
     reload::{Changes, KnownVersion, LoadTrigger, ModelControl, Situation, Step},
-    repository::{self, ClusterModels, Files, Scan, Stamps, VERSIONS_MAX, VersionId},
     rollout::Rollouts,
     statistics::now_ms,
-    watch::Watch,
 };
 
 use listing::ON_DEMAND;
@@ -73,7 +74,7 @@ pub(crate) struct Parts {
     pub(crate) node: NodeId,
     pub(crate) opener: ModelOpener,
     pub(crate) loaded_models: Arc<LoadedModels>,
-    pub(crate) watch: Arc<Watch>,
+    pub(crate) watch: Arc<Canceller>,
     pub(crate) queue_max: NonZeroUsize,
     pub(crate) orders: Receiver<Order>,
     pub(crate) control: ModelControl,
@@ -244,7 +245,7 @@ impl Loader {
     fn scan(&mut self) -> Result<Scan, String> {
         let repository = &self.parts.opener.repository;
         let known_names = self.known.keys().cloned().collect();
-        let mut scan = repository::read(repository, &known_names)
+        let mut scan = repository::read(repository, &known_names, lineside_node_tasks::schema())
             .map_err(|error| format!("{} cannot be read: {error}", repository.display()))?;
         self.parts.loaded_models.set_repository_versions(scan.repository_versions());
         self.cluster = self.parts.cluster.load_full();

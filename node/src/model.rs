@@ -3,23 +3,22 @@
 use std::{convert::Infallible, io, sync::Arc, thread, time::Duration};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
+use lineside_node_generation::Generator;
+use lineside_node_repository::{Signature, VersionId, settings::Settings};
+use lineside_node_runtime::backend::{OpenError, STACK_BYTES, Session};
+use lineside_node_tasks::Tasks;
 use lineside_wire::{EngineInfo, NodeId};
 
 use crate::{
     batcher::WaitingRequest,
     cache::ResponseCache,
-    engine::{OpenError, STACK_BYTES, Session, Signature},
-    generate::Generator,
+    cancellation::{Canceller, Slot, WatchedVersion},
     opening::ReadyVersion,
     queue::Lane,
-    repository::VersionId,
     scheduler::Scheduler,
     sequence::Sequences,
-    settings::Settings,
     statistics::Counters,
-    task::Tasks,
-    watch::{Slot, Watch, WatchedVersion},
-    worker::{Job, Post, Worker},
+    worker::{Post, QueuedRequest, Worker},
 };
 
 /// A version that serves. When it is dropped, its workers finish what waits and end.
@@ -40,7 +39,7 @@ pub(crate) struct Model {
     pub(crate) sessions: usize,
     /// Writes the texts of a language model.
     pub(crate) generator: Option<Generator>,
-    jobs: Sender<WaitingRequest<Job>>,
+    jobs: Sender<WaitingRequest<QueuedRequest>>,
     ended: ThreadsEnded,
 }
 
@@ -72,7 +71,7 @@ pub(crate) struct WorkerContext {
     pub(crate) counters: Arc<Counters>,
     /// Waiting calls of the whole node: no version can have more.
     pub(crate) queue_max: usize,
-    pub(crate) watch: Arc<Watch>,
+    pub(crate) watch: Arc<Canceller>,
     /// Held by every worker: the node's end waits for them.
     pub(crate) alive: ThreadGuard,
     /// Opens the model again after a panic.
@@ -152,7 +151,7 @@ impl Model {
             cache,
             settings: Arc::new(ready.settings),
             info: ready.info,
-            sessions: ready.generator.as_ref().map_or(count, |generator| generator.info().rows),
+            sessions: ready.generator.as_ref().map_or(count, |generator| generator.info().slots),
             generator: ready.generator,
             jobs,
             ended,
@@ -160,7 +159,7 @@ impl Model {
     }
 
     /// Hands a call to the workers. Its place guarantees the room; it comes back when no worker is left.
-    pub(crate) fn push(&self, job: WaitingRequest<Job>) -> Result<(), Box<Job>> {
+    pub(crate) fn push(&self, job: WaitingRequest<QueuedRequest>) -> Result<(), Box<QueuedRequest>> {
         self.jobs.try_send(job).map_err(|error| match error {
             TrySendError::Full(waiting) | TrySendError::Disconnected(waiting) => Box::new(waiting.job),
         })

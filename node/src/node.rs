@@ -14,14 +14,19 @@ use std::{
 
 use arc_swap::ArcSwap;
 use crossbeam_channel::bounded;
+use lineside_node_generation::{RunningGenerations, SchemaValidator};
+use lineside_node_repository::{ClusterModels, RefusedEntry, VersionFiles, VersionId, load_check::LoadCheck};
+use lineside_node_runtime::{
+    backend::{Backend, LibraryError, OnnxRuntime},
+    threads::yield_to_the_network,
+    validation::ValidationConfig,
+};
 use lineside_wire::{Fault, FaultCode, LoadReport, ModelInfo, ModelName, ModelVersion, NodeId};
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
-    engine::{Engine, LibraryError, OnnxRuntime},
-    generate::{SchemaTrial, TextsRunning},
+    cancellation::Canceller,
     isolation::{Isolation, IsolationConfig},
-    load_check::LoadCheck,
     loaded_models::LoadedModels,
     loader::{Loader, ORDERS_MAX, Order, Parts},
     model::ThreadsEnded,
@@ -29,13 +34,9 @@ use crate::{
     pending_loads::PendingLoads,
     queue::Queue,
     reload::ModelControl,
-    repository::{ClusterModels, RefusedEntry, VersionFiles, VersionId},
     rollout::{RolloutWord, Rollouts},
     service::{NodeService, NodeState, NodeThreads},
     statistics::ModelUsage,
-    trial::TrialConfig,
-    watch::Watch,
-    worker::yield_to_the_network,
 };
 
 /// How a node runs models.
@@ -62,9 +63,9 @@ pub struct NodeConfig {
     /// with `on_demand`.
     pub memory_max: Option<u64>,
     /// How models are tried before they are loaded; `None` loads them untried.
-    pub trial: Option<TrialConfig>,
+    pub trial: Option<ValidationConfig>,
     /// Who prepares the schemas of answers first that may take much memory; `None` has them prepared here at once.
-    pub schema_trial: Option<SchemaTrial>,
+    pub schema_trial: Option<SchemaValidator>,
     /// How models are isolated that may have ended the process; `None` runs all of them in it, whatever they do.
     pub isolation: Option<IsolationConfig>,
     /// Where findings, optimised models and compiled engines are kept; `None` keeps none.
@@ -127,7 +128,7 @@ impl Node {
     pub(crate) fn with_engine(
         config: NodeConfig,
         id: NodeId,
-        engine: Arc<dyn Engine>,
+        engine: Arc<dyn Backend>,
     ) -> Result<Self, NodeError> {
         let NodeConfig { models, sessions, queue_max, adaptive, library, .. } = config;
         let NodeConfig { control, on_demand, memory_max, trial, schema_trial, isolation, cache, .. } = config;
@@ -156,7 +157,7 @@ impl Node {
         });
         let isolation = isolation.transpose().map_err(NodeError::Thread)?;
         let engine = isolation.clone().map_or(engine, |isolation| isolation as _);
-        let watch = Watch::start(alive.clone()).map_err(NodeError::Thread)?;
+        let watch = Canceller::start(alive.clone()).map_err(NodeError::Thread)?;
         let pending_loads = on_demand.then(|| PendingLoads::open(queue_max.get(), alive.clone())).transpose();
         let pending_loads = pending_loads.map_err(NodeError::Thread)?;
         let loader = Loader::new(Parts {
@@ -178,14 +179,14 @@ impl Node {
         });
         thread::Builder::new()
             .name("lineside-loader".to_owned())
-            .stack_size(crate::engine::STACK_BYTES)
+            .stack_size(lineside_node_runtime::backend::STACK_BYTES)
             .spawn(move || {
                 yield_to_the_network();
                 loader.run();
             })
             .map_err(NodeError::Thread)?;
         let queue = Arc::new(Queue::new(sessions.get(), queue_max.get(), adaptive));
-        let texts = TextsRunning::default();
+        let texts = RunningGenerations::default();
         let draining = AtomicBool::new(false);
         let cleared = Mutex::default();
         let node_state = Arc::new(NodeState {
@@ -267,7 +268,7 @@ impl Node {
 
     /// Every version in the repository at the last scan, serving or not; `None` before the first one.
     #[must_use]
-    pub fn repository_versions(&self) -> Option<Arc<Vec<crate::RepositoryVersion>>> {
+    pub fn repository_versions(&self) -> Option<Arc<Vec<lineside_node_repository::RepositoryVersion>>> {
         self.service.node_state.loaded_models.repository_versions()
     }
 

@@ -7,6 +7,8 @@
 //!
 //! Whatever fails gives a sentence for the person who put the model there, and changes nothing else.
 
+mod language_model;
+
 use std::{
     collections::BTreeMap,
     num::NonZeroUsize,
@@ -15,43 +17,41 @@ use std::{
     time::Duration,
 };
 
+use lineside_node_generation::{Generator, SchemaValidator};
+use lineside_node_repository::{
+    Files, Signature,
+    foreign::is_gguf,
+    gguf::{self, ConvertedModel},
+    language_model::folder_of,
+    load_check::{CHANGED, CheckedFiles, OpenAttempt},
+    policy,
+    scan::ScannedModel,
+    settings::{DeclaredTensors, Folder, Settings, Source},
+};
+use lineside_node_runtime::{
+    backend::{Backend, Options, Session, forget_cached, guarded},
+    measure::{self, Decision},
+    validation::{ValidationConfig, ValidationResult, ValidationTarget, validate},
+};
+use lineside_node_tasks::{Tasks, golden, imply_task, schema};
 use lineside_wire::{BatchingInfo, DeclaredInfo, EngineInfo};
 use tracing::debug;
 
-use crate::{
-    batcher::Rules,
-    cache::ResponseCache,
-    engine::{Engine, Options, Session, Signature, forget_kept, guarded},
-    foreign::is_gguf,
-    generate::{
-        Generator, SchemaTrial, folder_of,
-        gguf::{self, ConvertedModel},
-    },
-    golden,
-    load_check::{BegunOpening, CHANGED, CheckedFiles},
-    measure::{self, Decision},
-    policy,
-    repository::Files,
-    scan::ScannedModel,
-    sequence::Sequences,
-    settings::{DeclaredTensors, Folder, Settings, Source},
-    task::Tasks,
-    trial::{self, TrialConfig, TrialResult},
-};
+use crate::{batcher::Rules, cache::ResponseCache, sequence::Sequences};
 
 /// How often a version is opened whose files are changed each time between their check and their use.
 const OPENED_MAX: u32 = 3;
 
 /// What opening needs of the node.
 pub(crate) struct ModelOpener {
-    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) engine: Arc<dyn Backend>,
     pub(crate) repository: PathBuf,
     /// ONNX Runtime's file, for trials.
     pub(crate) library: PathBuf,
     /// Sessions of a model whose settings name no number.
     pub(crate) sessions: NonZeroUsize,
-    pub(crate) trial: Option<TrialConfig>,
-    pub(crate) schema_trial: Option<SchemaTrial>,
+    pub(crate) trial: Option<ValidationConfig>,
+    pub(crate) schema_trial: Option<SchemaValidator>,
     /// Where findings, optimised models and compiled engines are kept.
     pub(crate) cache: Option<PathBuf>,
 }
@@ -82,20 +82,20 @@ impl ModelOpener {
     pub(crate) fn open(&self, files: &Files) -> Result<ReadyVersion, String> {
         for _ in 0..OPENED_MAX {
             let begun = files.checked.as_ref().map(CheckedFiles::begin);
-            let (mut source, settings) = Source::read(&files.repository, &files.settings)?;
+            let (mut source, settings) = Source::read(&files.repository, &files.settings, schema())?;
             source.warn(files.unread());
             settings.check(None).map_err(|wrong| source.tell(&wrong))?;
             let scanned =
                 self.engine.scan(&files.model, &settings.limits).map_err(|error| error.to_string())?;
             let opened = self.open_scanned(files, settings, &source, &scanned);
             // Also `false` where a process of its own has found a change, and had them checked again.
-            let is_as_checked = begun.as_ref().map_or(Ok(true), BegunOpening::is_as_checked);
+            let is_as_checked = begun.as_ref().map_or(Ok(true), OpenAttempt::is_as_checked);
             if is_as_checked == Ok(true) {
                 return opened;
             }
             // It may have been made of other files than those with this hash.
             if let Some(cache) = &self.cache {
-                forget_kept(cache, &scanned.sha256);
+                forget_cached(cache, &scanned.sha256);
                 gguf::forget(cache, &scanned.sha256);
             }
             is_as_checked?;
@@ -114,9 +114,9 @@ impl ModelOpener {
         let graph =
             converted.as_ref().map(|converted| Files { model: converted.graph.clone(), ..files.clone() });
         let files = graph.as_ref().unwrap_or(files);
-        let tried = self.tried(files, scanned)?;
+        let tried = self.validated(files, &settings, scanned)?;
         if let Some(folder) = folder_of(&files.model) {
-            return self.open_text(&folder, settings, source, scanned, &tried.unwrap_or_default());
+            return self.open_language_model(&folder, settings, source, scanned, &tried.unwrap_or_default());
         }
         let options = self.options(files, &settings, scanned);
         let mut opened =
@@ -125,25 +125,24 @@ impl ModelOpener {
         let count = sessions.len() as u64;
         let signature = sessions.first().map(|session| session.signature().clone()).unwrap_or_default();
         settings.check(Some(&signature)).map_err(|wrong| source.tell(&wrong))?;
-        let is_told_by_file = settings.complete(&scanned.metadata, &signature);
+        let implied = imply_task(&mut settings, &scanned.metadata, &signature);
         let folder = Folder::new(&files.repository, &files.model, &files.settings)
             .map_err(|error| format!("the repository cannot be read: {error}"))?;
         let sequences = Sequences::new(&settings, &signature, &scanned.sha256);
         let sequences = sequences.map_err(|wrong| source.tell(&wrong))?;
         let visible = sequences.as_ref().map(|sequences| sequences.visible(&signature));
         let visible = visible.as_ref().unwrap_or(&signature);
-        let mut tasks = guarded(|| Tasks::new(&settings, visible, &folder))?;
+        let mut tasks = guarded(|| Tasks::new(&settings, visible, &folder, &scanned.metadata))?;
         // What nobody asked for keeps no model from serving its tensors.
-        if let (true, Err(wrong)) = (is_told_by_file, &tasks) {
-            opened.warnings.push(format!("it takes no images, though its file says so: {}", wrong.reason));
-            settings.predict = None;
-            tasks = guarded(|| Tasks::new(&settings, visible, &folder))?;
+        if let (Some(inputs), Err(wrong)) = (implied, &tasks) {
+            opened.warnings.push(format!("it takes no {inputs}, though its file says so: {}", wrong.reason));
+            settings.tasks.clear();
+            tasks = guarded(|| Tasks::new(&settings, visible, &folder, &scanned.metadata))?;
         }
         let mut tasks = tasks.map_err(|wrong| source.tell(&wrong))?;
         self.warm_up(&mut sessions, &settings);
         if let Some(session) = sessions.first_mut().filter(|_| self.engine.warms_up()) {
-            let noticed =
-                guarded(|| tasks.try_out(session.as_mut()))?.map_err(|wrong| source.tell(&wrong))?;
+            let noticed = guarded(|| tasks.probe(session.as_mut()))?.map_err(|wrong| source.tell(&wrong))?;
             opened.warnings.extend(noticed);
         }
         if let Some(session) = sessions.first_mut() {
@@ -157,7 +156,7 @@ impl ModelOpener {
         let rules = rules(&settings, &decision);
         let warnings = source.warnings().iter().cloned().chain(opened.warnings).collect();
         let memory_bytes = memory(&tried, scanned.bytes, count);
-        let tried = TrialResult { memory_bytes, ..tried };
+        let tried = ValidationResult { memory_bytes, ..tried };
         let info = info(&settings, scanned, &tried, &decision, &rules, &opened.provider, warnings);
         let cache = ResponseCache::new(&settings.cache);
         let run_time = tried.measured.timings.first().map(|(_, ns)| Duration::from_nanos(*ns));
@@ -185,18 +184,24 @@ impl ModelOpener {
         converted.map(Some).map_err(|error| error.to_string())
     }
 
-    fn tried(&self, files: &Files, scanned: &ScannedModel) -> Result<Option<TrialResult>, String> {
+    fn validated(
+        &self,
+        files: &Files,
+        settings: &Settings,
+        scanned: &ScannedModel,
+    ) -> Result<Option<ValidationResult>, String> {
         let Some(config) = &self.trial else { return Ok(None) };
         let library_name = self.engine.library();
-        let subject = trial::Subject {
+        let subject = ValidationTarget {
             library: &self.library,
             library_name: &library_name,
             repository: &files.repository,
             files,
+            settings,
             scanned,
             kept: self.cache.as_deref(),
         };
-        trial::try_out(config, &subject).map(Some)
+        validate(config, &subject).map(Some)
     }
 
     fn options(&self, files: &Files, settings: &Settings, scanned: &ScannedModel) -> Options {
@@ -228,14 +233,14 @@ impl ModelOpener {
         }
     }
 
-    fn measured(&self, sessions: &mut [Box<dyn Session>], settings: &Settings) -> TrialResult {
+    fn measured(&self, sessions: &mut [Box<dyn Session>], settings: &Settings) -> ValidationResult {
         let Some(session) = sessions.first_mut().filter(|_| self.engine.warms_up()) else {
-            return TrialResult::default();
+            return ValidationResult::default();
         };
         let measured = guarded(|| measure::measure(session.as_mut(), &settings.warmup, &settings.batching));
         match measured {
-            Ok(Ok(measured)) => TrialResult { measured, ..TrialResult::default() },
-            Ok(Err(_)) | Err(_) => TrialResult::default(),
+            Ok(Ok(measured)) => ValidationResult { measured, ..ValidationResult::default() },
+            Ok(Err(_)) | Err(_) => ValidationResult::default(),
         }
     }
 }
@@ -253,7 +258,7 @@ fn rules(settings: &Settings, decision: &Decision) -> Rules {
 
 /// What all sessions of a version take of memory: the first what was measured, each further one that without the model's
 /// file, whose weights they share. 0 where nothing was measured.
-fn memory(tried: &TrialResult, file_bytes: u64, sessions: u64) -> u64 {
+fn memory(tried: &ValidationResult, file_bytes: u64, sessions: u64) -> u64 {
     let further = tried.memory_bytes.saturating_sub(file_bytes);
     tried.memory_bytes.saturating_add(further.saturating_mul(sessions.saturating_sub(1)))
 }
@@ -281,7 +286,7 @@ fn declared(settings: &Settings, metadata: &BTreeMap<String, String>) -> Declare
 fn info(
     settings: &Settings,
     scanned: &ScannedModel,
-    tried: &TrialResult,
+    tried: &ValidationResult,
     decision: &Decision,
     rules: &Rules,
     provider: &str,

@@ -13,6 +13,7 @@ use std::{
 
 use crossbeam_channel::Sender;
 use lineside_mesh::Incoming;
+use lineside_node_repository::VersionId;
 use lineside_wire::{Executed, Fault, FaultCode};
 use tokio::time::Instant;
 
@@ -20,7 +21,6 @@ use crate::{
     demand::{ParkedCalls, WAITING_MAX},
     loader::Order,
     model::ThreadGuard,
-    repository::VersionId,
     service::{CALL_TIME_MAX, NodeState, draining},
 };
 

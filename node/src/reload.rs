@@ -11,14 +11,13 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender, bounded, never};
+use lineside_node_repository::Stamps;
 use notify::{
     Config, ErrorKind, Event, EventKind, RecommendedWatcher, RecursiveMode, Watcher as _,
     event::{AccessKind, AccessMode},
 };
 use tokio::time::Instant;
 use tracing::{debug, warn};
-
-use crate::repository::Stamps;
 
 pub(crate) use plan::{KnownVersion, LoadTrigger, Situation, Step};
 

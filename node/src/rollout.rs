@@ -22,6 +22,7 @@ use std::{
 use arc_swap::ArcSwap;
 use crossbeam_channel::Sender;
 use lineside_disk::{self as disk, SECRET_MODE};
+use lineside_node_repository::{VersionId, settings::RolloutSteps};
 use lineside_wire::{
     Fault, FaultCode, ModelInfo, ModelName, ModelVersion, RolloutInfo, RolloutOrder, RolloutParams,
     RolloutResult, RolloutState, RolloutStatus,
@@ -31,7 +32,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use self::decision::{Rollout, Verdict};
-use crate::{repository::VersionId, service::NodeState, settings::RolloutSteps, statistics::now_ms};
+use crate::{service::NodeState, statistics::now_ms};
 
 pub(crate) use reply::RolloutReply;
 

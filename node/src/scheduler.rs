@@ -25,14 +25,14 @@ use tokio::time::Instant;
 use crate::{
     batcher::{BatchDecision, Batcher, RequestTraits, Rules, WaitingRequest},
     queue::Claim,
-    worker::Job,
+    worker::QueuedRequest,
 };
 
 #[cfg(test)]
 mod tests;
 
 /// The waiting requests of one version.
-pub(crate) struct Scheduler<J = Job> {
+pub(crate) struct Scheduler<J = QueuedRequest> {
     inbox: Receiver<WaitingRequest<J>>,
     /// Held by the session that leads, also while it waits. Taken before the batcher.
     lead: Mutex<()>,
@@ -43,7 +43,7 @@ pub(crate) struct Scheduler<J = Job> {
 }
 
 /// What a look at the waiting calls found.
-pub(crate) struct SweepResult<J = Job> {
+pub(crate) struct SweepResult<J = QueuedRequest> {
     /// Those that nobody waits for any more, or whose time is up. They are to be answered.
     pub(crate) removed: Vec<WaitingRequest<J>>,
     /// The earliest deadline of those that still wait.
@@ -201,7 +201,7 @@ impl Scheduler {
     }
 
     /// Takes out the request whose place this claim may have.
-    pub(crate) fn yield_to(&self, claim: &Claim) -> Option<WaitingRequest<Job>> {
+    pub(crate) fn yield_to(&self, claim: &Claim) -> Option<WaitingRequest<QueuedRequest>> {
         self.give_way(|job, _| job.place.yields_to(claim))
     }
 }

@@ -25,16 +25,16 @@ use std::{
     time::Duration,
 };
 
+use lineside_node_repository::{
+    Signature, clipped,
+    settings::{SettingError, Settings},
+};
+use lineside_node_tasks::check::{ShapeLimits, check_brought};
 use lineside_wire::{
     CallContext, Datatype, Fault, FaultCode, InferParams, ModelName, Parameter, Tensor, TensorSpec,
 };
 use tokio::time::Instant;
 
-use crate::{
-    check::{ShapeLimits, check_brought},
-    engine::{Signature, clipped},
-    settings::{SettingError, Settings},
-};
 use handle::Handles;
 use state_tensor::{StateTensor, fits};
 
@@ -370,8 +370,11 @@ fn check(settings: &Settings, signature: &Signature) -> Result<(), SettingError>
             "a sequence would be gone at once: write \"60s\"",
         ));
     }
-    if settings.predict.is_some() || settings.embed.is_some() {
-        let reason = "a model with a state takes its own tensors alone: leave out [predict] and [embed]";
+    if !settings.tasks.is_empty() {
+        let sections: Vec<_> =
+            lineside_node_tasks::schema().iter().map(|section| format!("[{}]", section.name)).collect();
+        let reason =
+            format!("a model with a state takes its own tensors alone: leave out {}", sections.join(" and "));
         return Err(SettingError::new("sequence", reason));
     }
     if settings.cache.bytes_max != 0 {

@@ -1,5 +1,7 @@
 //! Answers the calls of peers: what is quick at once, loading on the loader's thread, inference on a session's.
 
+mod generation;
+
 use std::{
     sync::{
         Arc, Mutex, PoisonError,
@@ -11,6 +13,9 @@ use std::{
 use arc_swap::ArcSwap;
 use crossbeam_channel::{Sender, TrySendError};
 use lineside_mesh::{Incoming, Responder, Served, Service};
+use lineside_node_generation::{Generator, RunningGenerations};
+use lineside_node_repository::{ClusterModels, VersionId};
+use lineside_node_tasks::Request;
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, CallContext, Fault, FaultCode, Health, InferParams, InferResult, LoadReport,
     ModelInfo, ModelName, ModelParams, ModelsResult, NodeId, Parameters, PayloadBuilder, RunReport,
@@ -23,7 +28,7 @@ use tracing::warn;
 use crate::{
     batcher::{RequestTraits, WaitingRequest},
     cache::CacheKey,
-    generate::{Generator, TextsRunning},
+    cancellation::Canceller,
     in_process::Reply,
     isolation::Isolation,
     joining,
@@ -32,13 +37,10 @@ use crate::{
     model::{Model, ThreadsEnded},
     pending_loads::PendingLoads,
     queue::{Caller, Place, PlaceRequest, Queue, Refusal},
-    repository::{ClusterModels, VersionId},
     rollout::Rollouts,
     sequence::Step,
     statistics::{self, now_ms},
-    task::Request,
-    watch::Watch,
-    worker::Job,
+    worker::QueuedRequest,
 };
 
 /// Time for a call whose caller set no deadline: nothing waits for ever.
@@ -66,12 +68,12 @@ pub(crate) struct NodeState {
     pub(crate) node: NodeId,
     pub(crate) loaded_models: Arc<LoadedModels>,
     pub(crate) queue: Arc<Queue>,
-    pub(crate) texts: TextsRunning,
+    pub(crate) texts: RunningGenerations,
     pub(crate) orders: Sender<Order>,
     pub(crate) draining: AtomicBool,
     /// When the waiting calls were last searched. Touched only by calls that find no place.
     pub(crate) cleared: Mutex<Option<Instant>>,
-    pub(crate) watch: Arc<Watch>,
+    pub(crate) watch: Arc<Canceller>,
     /// Where calls wait for their model; `None` where none is loaded on demand.
     pub(crate) pending_loads: Option<Arc<PendingLoads>>,
     /// What knows which models run in a process of their own.
@@ -290,7 +292,7 @@ impl NodeState {
         let traits = traits(model, &checked, arrived, context.priority);
         let CheckedCall { request, step, cache_key, deadline } = *checked;
         let late = Instant::from_std(traits.deadline);
-        let job = Job { request, step, cache_key, arrived, deadline, reply, place };
+        let job = QueuedRequest { request, step, cache_key, arrived, deadline, reply, place };
         match model.push(WaitingRequest { job, traits }) {
             Ok(()) => self.watch.by(late),
             Err(job) => {
@@ -466,7 +468,7 @@ fn queued_until(model: &Model, arrived: Instant) -> Option<Instant> {
 fn traits(model: &Model, checked: &CheckedCall, arrived: Instant, priority: u8) -> RequestTraits {
     let rows = match &checked.request {
         Request::Tensors { rows, .. } => *rows,
-        Request::Predict(_) | Request::Embed(_) => 1,
+        Request::Task(_) => 1,
     };
     let late = queued_until(model, arrived).map_or(checked.deadline, |late| late.min(checked.deadline));
     RequestTraits {

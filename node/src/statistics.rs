@@ -12,11 +12,11 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use lineside_node_repository::VersionId;
+use lineside_node_tasks::Run;
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, BatchStatistics, Fault, FaultCode, ModelName, ModelStatistics, ModelVersion, Spent,
 };
-
-use crate::repository::VersionId;
 
 /// Most sizes of runs that are counted apart, in the order in which they come first. Callers choose the size.
 const SIZES_MAX: usize = 32;
@@ -27,15 +27,6 @@ const SIZE_BYTES: usize = 160;
 
 /// Priorities that a model can have, at most.
 const LEVELS: usize = 16;
-
-/// One run of the model, and the work on both sides of it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Run {
-    pub(crate) rows: u64,
-    pub(crate) input: Duration,
-    pub(crate) infer: Duration,
-    pub(crate) output: Duration,
-}
 
 /// What a version took since it was loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -301,7 +292,7 @@ mod tests {
     use lineside_wire::{EncodedFrame, ModelVersion, PayloadBuilder, RequestId, StatisticsResult};
 
     use super::*;
-    use crate::repository::VERSIONS_MAX;
+    use lineside_node_repository::VERSIONS_MAX;
 
     fn id(name: &str) -> VersionId {
         VersionId { name: name.parse().unwrap(), version: ModelVersion(u64::MAX) }

@@ -8,32 +8,31 @@ mod work;
 
 use std::sync::Arc;
 
+use lineside_node_repository::VersionId;
+use lineside_node_runtime::{
+    backend::{Session, guarded},
+    threads::yield_to_the_network,
+};
+use lineside_node_tasks::{Request, Tasks};
 use lineside_wire::{Fault, FaultCode, NodeId};
 use tokio::time::Instant;
-use tracing::{debug, error, warn};
+use tracing::{error, warn};
 
 use self::{joint_run::JointRun, work::Work};
 use crate::{
     batcher::WaitingRequest,
     cache::{CacheKey, ResponseCache},
-    engine::{Session, guarded},
+    cancellation::{Canceller, Slot},
     in_process::Reply,
     model::{OnSessionLost, ReopenSession, ThreadGuard},
     queue::Place,
-    repository::VersionId,
     scheduler::Scheduler,
     sequence::{Sequences, Step},
     statistics::Counters,
-    task::{Request, Tasks},
-    watch::{Slot, Watch},
 };
 
-/// How much an inference thread yields to the network's threads and to gossip, so that a node which computes on every
-/// core is not taken for dead.
-pub(crate) const NICENESS: i32 = 5;
-
-/// A call that was accepted. Dropped without an answer, its caller is told so.
-pub(crate) struct Job {
+/// A request that was accepted and waits for a session. Dropped without an answer, its caller is told so.
+pub(crate) struct QueuedRequest {
     pub(crate) request: Request,
     /// What it does with its sequence.
     pub(crate) step: Option<Step>,
@@ -67,7 +66,7 @@ pub(crate) struct Post {
     pub(crate) cache: Option<Arc<ResponseCache>>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) scheduler: Arc<Scheduler>,
-    pub(crate) watch: Arc<Watch>,
+    pub(crate) watch: Arc<Canceller>,
 }
 
 impl Worker {
@@ -101,7 +100,7 @@ impl Worker {
     ///
     /// # Errors
     /// The session is lost, with the reason. Everybody has been answered.
-    fn serve(&mut self, batch: Vec<WaitingRequest<Job>>) -> Result<(), String> {
+    fn serve(&mut self, batch: Vec<WaitingRequest<QueuedRequest>>) -> Result<(), String> {
         let taken = Instant::now();
         let work = Work { post: &self.post, taken };
         let mut jobs = work.wanted(batch);
@@ -136,14 +135,5 @@ impl Worker {
         let old = std::mem::replace(&mut self.session, opened.map_err(|error| error.to_string())?);
         self.post.slot.renew(self.session.stopper());
         guarded(|| drop(old))
-    }
-}
-
-/// Gives the thread a lower priority, until it ends. Without the right to it, the thread runs as any other.
-pub fn yield_to_the_network() {
-    // Linux counts threads as processes here; elsewhere this would slow the whole process.
-    #[cfg(target_os = "linux")]
-    if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
-        debug!(%error, "inference threads keep the usual priority");
     }
 }

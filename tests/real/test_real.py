@@ -48,7 +48,7 @@ def farthest(one, other):
 
 
 def test_the_judge_is_of_the_library_that_nodes_install():
-    pin = (ROOT / "node/src/runtime/pin.rs").read_text()
+    pin = (ROOT / "node/runtime/src/library/pin.rs").read_text()
     assert re.findall(r'VERSION: &str = "([^"]+)"', pin)[0] == onnxruntime.__version__
 
 

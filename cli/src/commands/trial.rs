@@ -11,7 +11,7 @@ pub(crate) struct TrialArgs {}
 impl TrialArgs {
     /// Carries out the order on standard input.
     pub(crate) fn run(self) -> Outcome {
-        let tried = lineside_node::trial::child(std::io::stdin().lock(), std::io::stdout().lock());
+        let tried = lineside_node::validation::child(std::io::stdin().lock(), std::io::stdout().lock());
         match tried {
             Ok(()) => Ok(Exit::Ok),
             Err(error) => Err(Failure::new(

@@ -2,8 +2,8 @@
 
 use lineside_certs::Identity;
 use lineside_node::{
-    ClusterModels, IsolationConfig, LoadCheck, ModelControl, Node, NodeConfig, SchemaTrial,
-    runtime::RuntimeLibrary, trial::TrialConfig,
+    ClusterModels, IsolationConfig, LoadCheck, ModelControl, Node, NodeConfig, SchemaValidator,
+    runtime::RuntimeLibrary, validation::ValidationConfig,
 };
 
 use super::data_dir::state_directory;
@@ -48,7 +48,7 @@ pub(crate) fn start_node(
         trial: config.node.trial.then(|| trial(&config.node)).transpose()?,
         schema_trial: own_program()
             .ok()
-            .map(|program| SchemaTrial { program, arguments: vec!["try-model".into()] }),
+            .map(|program| SchemaValidator { program, arguments: vec!["try-model".into()] }),
         isolation: own_program().ok().map(|program| IsolationConfig {
             program,
             arguments: vec!["run-model".into()],
@@ -74,13 +74,13 @@ fn control(node: &config::Node) -> ModelControl {
 }
 
 /// Models are tried by this program itself.
-pub fn trial(node: &config::Node) -> Result<TrialConfig, MemberError> {
+pub fn trial(node: &config::Node) -> Result<ValidationConfig, MemberError> {
     let program = own_program().or_fail(
         FailureKind::Failed,
         "cannot try models in a process of their own: this program's file is not found",
         "start it by its full path, or set node.trial to false",
     )?;
-    Ok(TrialConfig {
+    Ok(ValidationConfig {
         program,
         arguments: vec!["try-model".into()],
         time_max: node.trial_time_max,

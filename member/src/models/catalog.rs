@@ -13,7 +13,7 @@ use lineside_distribution::{
     DesiredState, Differences, Inventory, KnownModels, KnownVersion, ListedMember, Manifest, Own, Plan,
     Store, StoredCopy, Wanted, plan,
 };
-use lineside_node::{ClusterModels, CopiedVersion, ModelUsage, REMOVED, RepositoryVersion, VersionFiles};
+use lineside_node::{ClusterModels, ModelUsage, REMOVED, Replica, RepositoryVersion, VersionFiles};
 use lineside_wire::{
     COPIES_MAX, ContentHash, DesiredModel, Diagnostic, MemberRow, ModelCopy, ModelInfo, ModelName,
     ModelVersion, NodeId, Severity, SharedModels, problem,
@@ -134,7 +134,7 @@ impl Catalog {
         let mut records = Records::load(store.directory())?;
         let saved = (known.clone(), records.clone());
         // A repository that cannot be read is the node's to report.
-        let versions = RepositoryVersion::list(&config.models_dir()).unwrap_or_default();
+        let versions = lineside_node::repository_versions(&config.models_dir()).unwrap_or_default();
         records.files.observe(&stamped(&versions), &records.desired);
         Ok(Self {
             own,
@@ -453,13 +453,12 @@ impl Catalog {
             (&copy.name, copy.version, copy.manifest)
         }
         let serve: BTreeSet<_> = plan.serve.iter().map(id).collect();
-        let copies = self.stored.iter().filter(|stored| serve.contains(&id(&stored.copy))).map(|stored| {
-            CopiedVersion {
+        let copies =
+            self.stored.iter().filter(|stored| serve.contains(&id(&stored.copy))).map(|stored| Replica {
                 name: stored.copy.name.clone(),
                 version: stored.copy.version,
                 repository: stored.repository.clone(),
-            }
-        });
+            });
         let copies = copies.filter(|copy| !late.contains(&(copy.name.clone(), copy.version)));
         ClusterModels { copies: copies.collect(), withheld: self.withheld(&self.versions, late) }
     }

@@ -1,10 +1,10 @@
 //! What is the same request, and how much is kept.
 
+use lineside_node_repository::settings::Span;
 use lineside_wire::{Datatype, Parameters, Task};
 use proptest::prelude::*;
 
 use super::*;
-use crate::settings::Span;
 
 fn cache(bytes_max: u64) -> ResponseCache {
     ResponseCache::new(&Cache { bytes_max, lifetime: None }).unwrap()

@@ -3,6 +3,10 @@
 use std::{fs, io, os::unix::net::UnixStream, sync::Arc, thread};
 
 use crossbeam_channel::{Receiver, bounded};
+use lineside_node_runtime::{
+    backend::{Backend as _, OnnxRuntime, STACK_BYTES, Session, Stopper},
+    threads::NICENESS,
+};
 use lineside_wire::{PayloadBuilder, Tensor, decode_part};
 use rustix::process::{
     Resource, Rlimit, Signal, getpid, kill_process, nice, set_parent_process_death_signal, setrlimit,
@@ -10,10 +14,6 @@ use rustix::process::{
 
 use super::wire::{
     Incoming, OPEN, OpenedModel, Order, RESET, RUN, Received, STOP, answer, answer_run, incoming,
-};
-use crate::{
-    engine::{Engine as _, OnnxRuntime, STACK_BYTES, Session, Stopper},
-    worker::NICENESS,
 };
 
 /// What is to be run next. One at a time: the node waits for each answer.

@@ -5,9 +5,9 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
+use lineside_node_repository::Signature;
+use lineside_node_runtime::backend::{RunError, Session, Stopper};
 use lineside_wire::Tensor;
-
-use crate::engine::{RunError, Session, Signature, Stopper};
 
 /// A session that can change its process between two runs, as the worker has it.
 pub(super) struct MovableSession {

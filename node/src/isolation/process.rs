@@ -13,15 +13,15 @@ use std::{
     time::Duration,
 };
 
+use lineside_node_repository::{Signature, load_check::OpenAttempt};
+use lineside_node_runtime::{
+    backend::{Options, RunError, Session, Stopper},
+    subprocess::{ProcessLog, Subprocess, end_of, last_words},
+};
 use lineside_wire::{Empty, PayloadBuilder, Tensor};
 use tracing::warn;
 
 use super::wire::{Incoming, OPEN, OpenedModel, Order, RESET, Received, STOP, ask, ask_to_run, incoming};
-use crate::{
-    engine::{Options, RunError, Session, Signature, Stopper},
-    load_check::BegunOpening,
-    subprocess::{ProcessLog, Subprocess, end_of, last_words},
-};
 
 /// How long a process that has closed its socket may take to end.
 const END_WITHIN: Duration = Duration::from_secs(2);
@@ -53,7 +53,7 @@ pub(super) struct ProcessSession {
 /// A process that loads the model, or has loaded it.
 struct ModelProcess {
     /// Whether it opens what was checked.
-    begun: Option<BegunOpening>,
+    begun: Option<OpenAttempt>,
     process: Subprocess,
     words: ProcessLog,
     from: Incoming,

@@ -15,8 +15,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use lineside_node_repository::digest::is_hash;
+
 use super::verdicts::SUSPECT_FOR;
-use crate::digest::is_hash;
 
 /// Bytes of a slot: state, time, boot, hash, cause, file.
 const SLOT_BYTES: usize = 512;

@@ -14,16 +14,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use lineside_node_repository::{Signature, settings::Execution};
+use lineside_node_runtime::backend::{Options, RunError};
 use lineside_wire::{
     AlignedBuffer, CallContext, EncodedFrame, FRAME_HEAD_BYTES, FrameHead, FrameKind, Limits, Message,
     PayloadBuilder, RequestId, Tensor, TensorHeader, TensorSpec, decode_part, join_tensors, split_tensors,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-
-use crate::{
-    engine::{Options, RunError, Signature},
-    settings::Execution,
-};
 
 pub(super) const OPEN: &str = "open";
 pub(super) const RUN: &str = "run";

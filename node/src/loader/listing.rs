@@ -2,19 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
+use lineside_node_repository as repository;
+use lineside_node_repository::{
+    Scan, Stamps, VERSIONS_MAX, VersionId, foreign::is_gguf, gguf, policy::words,
+};
 use lineside_wire::{ModelName, ModelState, ModelVersion};
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::Loader;
-use crate::{
-    foreign::is_gguf,
-    generate::gguf,
-    loaded_models::IdleVersions,
-    policy::words,
-    reload::KnownVersion,
-    repository::{self, Scan, Stamps, VERSIONS_MAX, VersionId},
-};
+use crate::{loaded_models::IdleVersions, reload::KnownVersion};
 
 pub(super) const ON_DEMAND: &str = "loads at the first request";
 pub(super) const NOT_ASKED: &str = "not loaded: this node loads models on request only (node.control)";

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use lineside_node_repository::VersionId;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -9,7 +10,6 @@ use super::Loader;
 use crate::{
     demand::{ResidentVersion, to_evict},
     model::Model,
-    repository::VersionId,
 };
 
 /// How long an eviction waits for the calls that came in at the last moment.

@@ -5,12 +5,13 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use lineside_node_repository::{Files, VersionId};
+use lineside_node_runtime::backend::{OpenError, Options};
+
 use super::{Loader, Parts};
 use crate::{
-    engine::{OpenError, Options},
     model::{Model, OnSessionLost, WorkerContext},
     reload::ModelControl,
-    repository::{Files, VersionId},
 };
 
 impl Loader {

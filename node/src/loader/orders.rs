@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use lineside_node_repository::{VersionId, clipped};
+use lineside_node_runtime::backend::MESSAGE_CHARS_MAX;
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, Fault, FaultCode, ModelInfo, ModelName, ModelParams, ModelState, ModelVersion,
     ModelsResult, PayloadBuilder, shorten_models,
@@ -9,12 +11,7 @@ use lineside_wire::{
 use tracing::{debug, info, warn};
 
 use super::{Loader, Order, listing::NOT_ASKED};
-use crate::{
-    engine::{MESSAGE_CHARS_MAX, clipped},
-    reload::KnownVersion,
-    repository::VersionId,
-    rollout::ABORTED,
-};
+use crate::{reload::KnownVersion, rollout::ABORTED};
 
 /// How long an unload waits for the calls that the version still has. Past it the memory is freed later.
 const UNLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -27,7 +24,7 @@ const UNLOADED: &str = "unloaded on request; load it again to serve it";
 #[must_use]
 pub fn is_by_order(reason: &str) -> bool {
     // Several reasons are joined by semicolons, and another one may be a failure.
-    let is_removed = reason.contains(crate::REMOVED) && !reason.contains("; ");
+    let is_removed = reason.contains(lineside_node_repository::REMOVED) && !reason.contains("; ");
     is_removed || [NOT_ASKED, UNLOADED, ABORTED, crate::rollout::SUPERSEDED].contains(&reason)
 }
 

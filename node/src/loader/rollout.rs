@@ -2,15 +2,13 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use lineside_node_repository::{Scan, Stamps, VersionId, digest::Sha256, settings::Versions};
 use lineside_wire::{ModelName, ModelVersion, RolloutState};
 
 use super::{Loader, Parts, is_by_order};
 use crate::{
-    digest::Sha256,
     model::Model,
-    repository::{Scan, Stamps, VersionId},
     rollout::{ABORTED, KnownRollout, NewRollout, Rollouts},
-    settings::{Versions, effective},
 };
 
 impl Loader {
@@ -60,7 +58,9 @@ impl Loader {
         let can = model.generator.is_none() && model.sequences.is_none();
         let is_named = matches!(scan.policy(&id.name), Some(Versions::Only(_)));
         let files = stamps.digest();
-        let content = Sha256::of(format!("{}\n{}", model.info.sha256, effective(&model.settings)).as_bytes());
+        let content = Sha256::of(
+            format!("{}\n{}", model.info.sha256, model.tasks.effective_settings(&model.settings)).as_bytes(),
+        );
         let is_wanted = can && !is_named && !steps.as_slice().is_empty();
         match from.filter(|_| is_wanted && !rollouts.has_proved(id, &files, &content)) {
             Some(from) => {

@@ -2,13 +2,12 @@
 
 use std::{collections::BTreeSet, path::Path};
 
+use lineside_node_repository as repository;
+use lineside_node_repository::{Files, VersionId};
+use lineside_node_runtime::backend::guarded;
 use lineside_wire::{ModelInfo, Task};
 
 use super::Loader;
-use crate::{
-    engine::guarded,
-    repository::{self, Files, VersionId},
-};
 
 /// The tasks of a version beyond inference on its own tensors, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,7 +28,7 @@ impl Capabilities {
 impl Loader {
     /// Opens the version `id` of another repository exactly as a load would, and closes it again.
     pub(super) fn validate(&mut self, repository: &Path, id: &VersionId) -> Result<Capabilities, String> {
-        let mut scan = repository::read(repository, &BTreeSet::new())
+        let mut scan = repository::read(repository, &BTreeSet::new(), lineside_node_tasks::schema())
             .map_err(|error| format!("its files cannot be read: {error}"))?;
         scan.look_at(&id.name, [id.version]);
         let checked = self.parts.load_check.as_ref().map(|check| check.of(&scan, id)).transpose()?;

@@ -5,12 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lineside_wire::ModelVersion;
-
-use crate::{
+use lineside_node_repository::{
     policy::{candidates, chosen, falls_back},
     settings::Versions,
 };
+use lineside_wire::ModelVersion;
 
 /// What is known of a version; `S` is how its files were.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -196,7 +195,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::settings::VersionsWord;
+    use lineside_node_repository::settings::VersionsWord;
 
     const LATEST: Versions = Versions::Word(VersionsWord::Latest);
     const ALL: Versions = Versions::Word(VersionsWord::All);

@@ -10,9 +10,8 @@
 
 use std::time::Duration;
 
+use lineside_node_repository::settings::{RolloutShare, RolloutStep, RolloutSteps};
 use tokio::time::Instant;
-
-use crate::settings::{RolloutShare, RolloutStep, RolloutSteps};
 
 /// Failures below which nothing is decided, and of how many calls they have to be one: a model that serves for years has its
 /// share of bad moments.

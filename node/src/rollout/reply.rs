@@ -7,6 +7,7 @@ use std::{
 };
 
 use lineside_mesh::Cancelled;
+use lineside_node_repository::VersionId;
 use lineside_wire::{CallContext, Fault, FaultCode, InferParams, InferResult, PayloadBuilder, RunReport};
 use tokio::time::Instant;
 
@@ -18,7 +19,6 @@ use crate::{
     in_process::Reply,
     model::Model,
     queue::Caller,
-    repository::VersionId,
     service::{ModelCall, NodeState},
 };
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use lineside_node_tasks::{Request, check::TensorRequest};
 use lineside_wire::{Datatype, Executed, Fault, FaultCode, Tensor, bytes_tensor};
 use tokio::time::Instant;
 
 use super::{END, Feed, KeptSequence, STATE, STATES_BYTES_MAX, Sequences, fits};
-use crate::{check::FittingRequest, task::Request};
 
 /// Bytes of a state that a caller keeps, with all that belongs to it. It travels with every request and every answer, and
 /// is opened on the network's thread, which takes some two milliseconds a megabyte. What is larger is for the node to
@@ -41,7 +41,7 @@ impl SequenceRun<'_> {
         let wanted = wanted.chain(self.sequences.states.iter().map(|kind| kind.output)).collect();
         let mut classes = classes.clone();
         classes.resize(classes.len() + self.sequences.states.len(), None);
-        Some(Request::Tensors { fitting: FittingRequest { inputs, wanted }, classes, rows: *rows })
+        Some(Request::Tensors { fitting: TensorRequest { inputs, wanted }, classes, rows: *rows })
     }
 
     /// Keeps the state that came out, and gives what the caller is to get: the outputs without it, and with the state

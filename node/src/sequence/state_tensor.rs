@@ -1,12 +1,11 @@
 //! One state of a model: the input that takes it, the output that gives the next, and what a sequence begins with.
 
 use bytes::Bytes;
-use lineside_wire::{Shape, Tensor, TensorSpec};
-
-use crate::{
-    engine::{Signature, clipped},
+use lineside_node_repository::{
+    Signature, clipped,
     settings::{SettingError, State},
 };
+use lineside_wire::{Shape, Tensor, TensorSpec};
 
 /// Bytes of one sequence's first state. It is held once per version before any request came.
 const FIRST_BYTES_MAX: u64 = 16 << 20;

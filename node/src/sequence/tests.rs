@@ -1,14 +1,11 @@
 //! Stories of sequences, in a clock that only the tests move.
 
 use bytes::Bytes;
+use lineside_node_repository::settings::{self, Cache, Span, State};
+use lineside_node_tasks::{Request, check::TensorRequest};
 use lineside_wire::{Executed, Parameters, bytes_tensor};
 
 use super::*;
-use crate::{
-    check::FittingRequest,
-    settings::{self, Cache, Embed, Predict, Span, State},
-    task::Request,
-};
 
 const IDLE: Duration = Duration::from_secs(60);
 
@@ -132,9 +129,9 @@ impl Floor {
 
     /// Runs the model on a number.
     fn run(&self, begun: SequenceRun<'_>, x: f32) -> Result<Vec<Tensor>, Fault> {
-        let fitting = FittingRequest { inputs: vec![numbers("x", &[x])], wanted: vec![0] };
+        let fitting = TensorRequest { inputs: vec![numbers("x", &[x])], wanted: vec![0] };
         let request = Request::Tensors { fitting, classes: vec![None], rows: 1 };
-        let Some(Request::Tensors { fitting: FittingRequest { inputs, wanted }, classes, rows: 1 }) =
+        let Some(Request::Tensors { fitting: TensorRequest { inputs, wanted }, classes, rows: 1 }) =
             begun.around(&request)
         else {
             panic!("a request of tensors")
@@ -467,7 +464,7 @@ fn settings_that_do_not_fit_are_told_with_their_key() {
         (&|settings, _| settings.cache = Cache { bytes_max: 1, lifetime: None }, "cache.bytes_max"),
         (
             &|settings, _| {
-                (settings.predict, settings.embed) = (Some(Predict::default()), Some(Embed::default()));
+                settings.tasks.insert("predict", toml::Table::new().into());
             },
             "leave out [predict]",
         ),

@@ -7,6 +7,14 @@ use std::{
     time::Duration,
 };
 
+use lineside_node_repository::{
+    Signature,
+    scan::{ScanError, ScannedModel},
+    settings::ModelLimits,
+};
+use lineside_node_runtime::backend::{
+    Backend, OpenError, OpenedSessions, Options, RunError, Session, Stopper,
+};
 use lineside_wire::{Datatype, Executed, FaultCode, ModelState, Tensor, TensorSpec};
 use tempfile::TempDir;
 use tokio::{join, task::JoinSet};
@@ -16,12 +24,7 @@ use super::{
     onnx::{library, models, samples},
     workshop::NoBrake,
 };
-use crate::{
-    Node, NodeConfig,
-    engine::{Engine, OpenError, Opened, Options, RunError, Session, Signature, Stopper},
-    scan::{ScanError, ScannedModel},
-    settings::ModelLimits,
-};
+use crate::{Node, NodeConfig};
 
 /// A value that no row may have: the run fails.
 const CRACKED: f32 = -1.0;
@@ -84,7 +87,7 @@ impl Press {
     }
 }
 
-impl Engine for Press {
+impl Backend for Press {
     fn scan(&self, model: &Path, _limits: &ModelLimits) -> Result<ScannedModel, ScanError> {
         Ok(ScannedModel { sha256: model.display().to_string(), ..ScannedModel::default() })
     }
@@ -93,7 +96,7 @@ impl Engine for Press {
         "press 1".to_owned()
     }
 
-    fn open(&self, _model: &Path, options: &Options) -> Result<Opened, OpenError> {
+    fn open(&self, _model: &Path, options: &Options) -> Result<OpenedSessions, OpenError> {
         let spec = |name: &str, shape: &[i64]| TensorSpec {
             name: name.to_owned(),
             datatype: Datatype::Fp32,
@@ -105,7 +108,7 @@ impl Engine for Press {
         };
         self.state.0.lock().unwrap().opened += options.sessions;
         let one = |_| Box::new(Tool { signature: signature.clone(), state: Arc::clone(&self.state) }) as _;
-        Ok(Opened {
+        Ok(OpenedSessions {
             sessions: (0..options.sessions).map(one).collect(),
             provider: "cpu".to_owned(),
             warnings: Vec::new(),

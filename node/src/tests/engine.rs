@@ -8,17 +8,17 @@ use std::{
     thread,
 };
 
+use lineside_node_repository::settings::{Batching, BatchingMode, Execution, Optimization, Warmup};
+use lineside_node_runtime::{
+    backend::{Backend, OnnxRuntime, OpenError, OpenedSessions, Options, RunError, Session},
+    measure::{self, Measurement},
+};
 use lineside_wire::{AlignedBuffer, Datatype, Tensor};
 use tempfile::TempDir;
 
 use super::{
     graph::{COMPLEX64, FLOAT, INT64, Network, Type, one_node},
     onnx::{library, models},
-};
-use crate::{
-    engine::{Engine, OnnxRuntime, OpenError, Opened, Options, RunError, Session},
-    measure::{self, Measurement},
-    settings::{Batching, BatchingMode, Execution, Optimization, Warmup},
 };
 
 /// A place for models and what is kept of them.
@@ -38,7 +38,7 @@ impl Bench {
         path
     }
 
-    fn open(&self, model: &Path, options: &Options) -> Result<Opened, OpenError> {
+    fn open(&self, model: &Path, options: &Options) -> Result<OpenedSessions, OpenError> {
         self.runtime.open(model, options)
     }
 

@@ -11,6 +11,8 @@ use std::{
 use bytes::Bytes;
 use lineside_certs::{Authority, Identity, Subject};
 use lineside_mesh::{CallFailure, Destination, Mesh, MeshConfig, Outbound, Reply, testing::TestPresence};
+use lineside_node_repository::ClusterModels;
+use lineside_node_runtime::backend::Backend;
 use lineside_wire::{
     CallContext, Datatype, Empty, Fault, InferParams, InferResult, ModelInfo, ModelParams, ModelState,
     ModelStatistics, ModelVersion, ModelsResult, NodeId, Parameter, Parameters, Role, RunReport,
@@ -21,7 +23,7 @@ use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
-use crate::{ClusterModels, ModelControl, Node, NodeConfig, engine::Engine};
+use crate::{ModelControl, Node, NodeConfig};
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -69,7 +71,7 @@ pub(super) struct Floor {
 }
 
 impl Floor {
-    pub(super) fn with_engine(config: NodeConfig, engine: Arc<dyn Engine>) -> Self {
+    pub(super) fn with_engine(config: NodeConfig, engine: Arc<dyn Backend>) -> Self {
         Self::around(|id| Node::with_engine(config, id, engine).unwrap())
     }
 

@@ -2,15 +2,16 @@
 
 use std::fs;
 
+use lineside_node_generation::{
+    FinishReason, GenerateRequest, Generation, Generator, GeneratorConfig, Prompt,
+};
+use lineside_wire::Sampling;
 use tempfile::TempDir;
 
+use super::test_tokenizer::bytes_file;
 use super::{
     graph::{FLOAT, INT64, Type, message, number, text, value},
     onnx::library,
-};
-use crate::{
-    FinishReason, GenerateRequest, Generation, Generator, GeneratorConfig, Prompt, SamplingOptions,
-    generate::bytes_file,
 };
 
 const WIDTH: usize = 16;
@@ -180,8 +181,7 @@ fn with_cache(attention: Attention, tokens: usize) -> Folder {
 
 impl Folder {
     fn ask(&self, prompt: &str, max_tokens: usize, seed: u64) -> Generation {
-        let sampling =
-            SamplingOptions { temperature: Some(0.7), seed: Some(seed), ..SamplingOptions::default() };
+        let sampling = Sampling { temperature: Some(0.7), seed: Some(seed), ..Sampling::default() };
         let prompt = Prompt::Text(prompt.to_owned());
         let request =
             GenerateRequest { prompt, max_tokens: Some(max_tokens), sampling, ..GenerateRequest::default() };
@@ -226,16 +226,16 @@ async fn every_text_is_the_one_its_caller_would_get_alone() {
 fn a_cache_that_is_too_small_for_the_context_says_what_it_holds() {
     let small = with_cache(Attention::GroupQuery, 200);
     let info = small.generator.info();
-    assert_eq!((info.context, info.rows), (200, 8));
-    assert!(info.findings[0].contains("300 tokens is cut to the 200"), "{info:?}");
-    assert!(info.findings[1].contains("holds 8 texts of 25 tokens"), "{info:?}");
+    assert_eq!((info.context, info.slots), (200, 8));
+    assert!(info.diagnostics[0].contains("300 tokens is cut to the 200"), "{info:?}");
+    assert!(info.diagnostics[1].contains("holds 8 texts of 25 tokens"), "{info:?}");
 }
 
 #[tokio::test]
 async fn both_kinds_of_attention_write_the_same() {
     let [shared, plain] = [Attention::GroupQuery, Attention::Plain].map(folder);
-    assert!(plain.generator.info().findings[0].contains("GroupQueryAttention"));
-    assert!(shared.generator.info().findings.is_empty());
+    assert!(plain.generator.info().diagnostics[0].contains("GroupQueryAttention"));
+    assert!(shared.generator.info().diagnostics.is_empty());
     let mut kinds = std::collections::BTreeSet::new();
     for (seed, prompt) in (0..).zip(prompts()) {
         let written = tokens(shared.ask(&prompt, 60, seed)).await;

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use lineside_node_runtime::backend::{Backend, OnnxRuntime, Options, RunError, Session};
 use lineside_wire::{Datatype, Isolation as WireIsolation, Tensor};
 use tempfile::TempDir;
 
@@ -17,9 +18,7 @@ use super::{
     onnx::{library, models},
 };
 use crate::{
-    IsolationConfig,
-    engine::{Engine, OnnxRuntime, Options, RunError, Session},
-    isolated,
+    IsolationConfig, isolated,
     isolation::Isolation,
     model::{ThreadGuard, ThreadsEnded},
 };

@@ -8,13 +8,14 @@ use std::{
     },
 };
 
+use lineside_node_repository::load_check::LoadCheck;
 use lineside_wire::ModelState;
 
 use super::{
     floor::{Floor, Request, config, eventually},
     workshop::Workshop,
 };
-use crate::{LoadCheck, ModelControl};
+use crate::ModelControl;
 
 const PRESS: &str = "press/1/model.onnx";
 

@@ -19,7 +19,9 @@ mod rollouts;
 mod safety;
 mod sequences;
 mod tasks;
-pub(crate) mod trials;
+#[path = "../../generation/src/test_tokenizer.rs"]
+mod test_tokenizer;
+mod validation;
 mod workshop;
 
 mod stories;

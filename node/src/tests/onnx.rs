@@ -4,6 +4,10 @@ use std::{fs, path::PathBuf, sync::OnceLock};
 
 use bytes::Bytes;
 use half::{bf16, f16};
+use lineside_node_runtime::{
+    backend::{Backend, OnnxRuntime, Options},
+    library,
+};
 use lineside_wire::{
     AlignedBuffer, Datatype, Executed, FaultCode, ModelState, NodeId, Tensor, TensorSpec, bytes_tensor,
 };
@@ -13,16 +17,12 @@ use super::{
     floor::{Floor, Request, config},
     graph::{BFLOAT16, FLOAT, INT64, STRING, Type, one_node, zip_map},
 };
-use crate::{
-    Node, NodeConfig, NodeError,
-    engine::{Engine, OnnxRuntime, Options},
-    runtime,
-};
+use crate::{Node, NodeConfig, NodeError};
 
 /// The library: the one that this machine has, else the pinned one.
 pub(super) fn library() -> PathBuf {
     static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
-    let find = || runtime::ensure(None, &mut |line| println!("{line}")).map(|found| found.path);
+    let find = || library::ensure(None, &mut |line| println!("{line}")).map(|found| found.path);
     LIBRARY
         .get_or_init(|| find().unwrap_or_else(|error| panic!("these tests need ONNX Runtime: {error}")))
         .clone()

@@ -6,6 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use lineside_node_repository::{
+    scan::{ScanError, ScannedModel, scan},
+    settings::ModelLimits,
+};
 use lineside_wire::{FaultCode, ModelState};
 use proptest::{collection::vec, prelude::*};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
@@ -16,11 +20,7 @@ use super::{
     graph::{FLOAT, INT64, Network, Type, message, model, number, one_node, text, value},
     onnx::{library, models},
 };
-use crate::{
-    Node, NodeConfig, fuzzing,
-    scan::{ScanError, ScannedModel, scan},
-    settings::ModelLimits,
-};
+use crate::{Node, NodeConfig, fuzzing};
 
 /// A model that adds four weights, which lie elsewhere.
 fn adds(location: &str) -> Vec<u8> {
@@ -164,7 +164,7 @@ fn the_hash_is_of_every_file_that_the_model_reads() {
 
     let plain = scan(&models().join("repository/add/1/model.onnx"), &ModelLimits::default()).unwrap();
     let file = fs::read(models().join("repository/add/1/model.onnx")).unwrap();
-    assert_eq!(plain.sha256, crate::digest::Sha256::of(&file));
+    assert_eq!(plain.sha256, lineside_node_repository::digest::Sha256::of(&file));
 }
 
 #[test]

@@ -9,14 +9,16 @@ use std::{
     },
 };
 
-use lineside_wire::{Datatype, Tensor, TensorSpec};
-use tempfile::TempDir;
-
-use crate::{
-    engine::{Engine, OpenError, Opened, Options, RunError, Session, Signature, Stopper},
+use lineside_node_repository::{
+    Signature,
     scan::{ScanError, ScannedModel},
     settings::ModelLimits,
 };
+use lineside_node_runtime::backend::{
+    Backend, OpenError, OpenedSessions, Options, RunError, Session, Stopper,
+};
+use lineside_wire::{Datatype, Tensor, TensorSpec};
+use tempfile::TempDir;
 
 /// The engine, and the directory of its models.
 pub(super) struct Workshop {
@@ -74,7 +76,7 @@ impl Workshop {
         self.home.path().to_owned()
     }
 
-    pub(super) fn engine(&self) -> Arc<dyn Engine> {
+    pub(super) fn engine(&self) -> Arc<dyn Backend> {
         Arc::new(Tools(Arc::clone(&self.bench)))
     }
 
@@ -109,7 +111,7 @@ impl Workshop {
 
 struct Tools(Arc<Bench>);
 
-impl Engine for Tools {
+impl Backend for Tools {
     fn scan(&self, model: &Path, _limits: &ModelLimits) -> Result<ScannedModel, ScanError> {
         let bytes = fs::metadata(model).unwrap().len();
         Ok(ScannedModel { sha256: model.display().to_string(), bytes, ..ScannedModel::default() })
@@ -124,9 +126,9 @@ impl Engine for Tools {
         false
     }
 
-    fn open(&self, model: &Path, options: &Options) -> Result<Opened, OpenError> {
+    fn open(&self, model: &Path, options: &Options) -> Result<OpenedSessions, OpenError> {
         let sessions = (0..options.sessions).map(|_| self.open_one(model)).collect::<Result<_, _>>()?;
-        Ok(Opened { sessions, provider: "cpu".to_owned(), warnings: Vec::new() })
+        Ok(OpenedSessions { sessions, provider: "cpu".to_owned(), warnings: Vec::new() })
     }
 }
 

@@ -1,20 +1,19 @@
 //! Several calls as one run of the model.
 
+use lineside_node_runtime::backend::{RunError, Session, guarded};
+use lineside_node_tasks::{Request, Run, TaskContext, TaskError, check::TensorRequest};
 use lineside_wire::{Fault, InvalidTensor, Tensor};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::{
-    Job, Post,
+    Post, QueuedRequest,
     work::{AnsweredRun, Work, running, still_wanted},
 };
 use crate::{
-    check::FittingRequest,
-    engine::{RunError, Session, guarded},
     joining::{NotSplit, join, split},
     queue::Place,
-    statistics::{Run, now_ms},
-    task::{Failure, Request, Turn},
+    statistics::now_ms,
 };
 
 /// What became of calls that were to run together.
@@ -22,7 +21,7 @@ pub(super) enum JointRun {
     /// Everybody has been answered.
     Answered,
     /// Each is to run alone.
-    Apart(Vec<Job>),
+    Apart(Vec<QueuedRequest>),
     /// The engine panicked, in its words. Everybody has been answered.
     Panicked(String),
 }
@@ -32,24 +31,24 @@ enum NoJointRun {
     /// They cannot be put together.
     NotJoined(InvalidTensor),
     /// The model failed on them. One of them may be the cause, and the others must not bear it.
-    Failed(Failure),
+    Failed(TaskError),
     /// The model does not treat its rows one by one.
     NotSplit(NotSplit),
 }
 
 /// What one call asks of a run.
 struct Part<'a> {
-    fitting: &'a FittingRequest,
+    fitting: &'a TensorRequest,
     classes: &'a [Option<u32>],
     rows: u64,
 }
 
 /// What each call gets, and the run.
-type Outcome = (Vec<Result<Vec<Tensor>, Failure>>, Run);
+type Outcome = (Vec<Result<Vec<Tensor>, TaskError>>, Run);
 
 impl Work<'_> {
     /// Runs several calls as one and answers each.
-    pub(super) fn together(self, session: &mut dyn Session, mut jobs: Vec<Job>) -> JointRun {
+    pub(super) fn together(self, session: &mut dyn Session, mut jobs: Vec<QueuedRequest>) -> JointRun {
         Place::begin(jobs.iter_mut().map(|job| &mut job.place), self.taken);
         let Some(parts) = parts(&jobs) else { return JointRun::Apart(jobs) };
         let rows: Vec<u64> = parts.iter().map(|part| part.rows).collect();
@@ -58,7 +57,7 @@ impl Work<'_> {
         slot.begin(jobs.iter().map(running));
         jobs.iter().map(|job| job.deadline).max().into_iter().for_each(|last| watch.by(last));
         let begun = Instant::now();
-        let mut turn = Turn::new(session, &wanted);
+        let mut turn = TaskContext::new(session, &wanted);
         let outcome = guarded(|| self.joined(&parts, &rows, &mut turn));
         let stopped = slot.end();
         let ran = turn.into_runs();
@@ -68,7 +67,7 @@ impl Work<'_> {
                 self.answer_each(jobs, outputs, &rows, &run);
                 JointRun::Answered
             }
-            Ok(Err(NoJointRun::Failed(Failure::Run(RunError::Stopped)))) if stopped => {
+            Ok(Err(NoJointRun::Failed(TaskError::Run(RunError::Stopped)))) if stopped => {
                 counters.stopped();
                 if let Some(first) = jobs.first() {
                     first.place.stopped_after(took);
@@ -90,7 +89,12 @@ impl Work<'_> {
         }
     }
 
-    fn joined(self, parts: &[Part<'_>], rows: &[u64], turn: &mut Turn<'_>) -> Result<Outcome, NoJointRun> {
+    fn joined(
+        self,
+        parts: &[Part<'_>],
+        rows: &[u64],
+        turn: &mut TaskContext<'_>,
+    ) -> Result<Outcome, NoJointRun> {
         let inputs: Vec<&[Tensor]> = parts.iter().map(|part| &part.fitting.inputs[..]).collect();
         let inputs = turn.prepare(|| join(&inputs)).map_err(NoJointRun::NotJoined)?;
         let wanted = wanted(parts);
@@ -107,7 +111,7 @@ impl Work<'_> {
     }
 
     /// What one call asked for, out of its rows of all outputs.
-    fn part(self, part: &Part<'_>, all: &[usize], outputs: Vec<Tensor>) -> Result<Vec<Tensor>, Failure> {
+    fn part(self, part: &Part<'_>, all: &[usize], outputs: Vec<Tensor>) -> Result<Vec<Tensor>, TaskError> {
         let outputs = if part.fitting.wanted == all {
             outputs
         } else {
@@ -120,8 +124,8 @@ impl Work<'_> {
 
     fn answer_each(
         self,
-        jobs: Vec<Job>,
-        outputs: Vec<Result<Vec<Tensor>, Failure>>,
+        jobs: Vec<QueuedRequest>,
+        outputs: Vec<Result<Vec<Tensor>, TaskError>>,
         rows: &[u64],
         run: &Run,
     ) {
@@ -156,7 +160,7 @@ impl Work<'_> {
                     );
                 }
             }
-            NoJointRun::Failed(Failure::Run(RunError::TooLarge { bytes, max })) => {
+            NoJointRun::Failed(TaskError::Run(RunError::TooLarge { bytes, max })) => {
                 if scheduler.join_at_most(rows / 2) {
                     debug!(model = %id.name, version = %id.version, rows, bytes, max, "fewer rows are joined");
                 }
@@ -170,16 +174,16 @@ impl Work<'_> {
 }
 
 /// Whether the run of these calls is wanted: as long as one of them is.
-fn wanted_by_any(jobs: &[Job]) -> Result<(), Fault> {
+fn wanted_by_any(jobs: &[QueuedRequest]) -> Result<(), Fault> {
     let wanted = jobs.iter().map(still_wanted).find(Result::is_ok);
     wanted.unwrap_or_else(|| jobs.first().map_or(Ok(()), still_wanted))
 }
 
 /// What the calls ask for; `None` when one of them does not bring the model's own tensors.
-fn parts(jobs: &[Job]) -> Option<Vec<Part<'_>>> {
+fn parts(jobs: &[QueuedRequest]) -> Option<Vec<Part<'_>>> {
     let parts = jobs.iter().map(|job| match &job.request {
         Request::Tensors { fitting, classes, rows } => Some(Part { fitting, classes, rows: *rows }),
-        Request::Predict(_) | Request::Embed(_) => None,
+        Request::Task(_) => None,
     });
     parts.collect()
 }

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
+use lineside_node_runtime::backend::{RunError, Session, guarded};
+use lineside_node_tasks::{Run, TaskContext, TaskError};
 use lineside_wire::{Executed, Fault, FaultCode, InferResult, Parameters, RunReport, Tensor, join_tensors};
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{Job, Post};
+use super::{Post, QueuedRequest};
 use crate::{
     batcher::WaitingRequest,
-    engine::{RunError, Session, guarded},
-    statistics::{Run, now_ms},
-    task::{Failure, Turn},
-    watch::{RunningCall, unwanted},
+    cancellation::{RunningCall, unwanted},
+    statistics::now_ms,
 };
 
 /// What a worker took up at one time.
@@ -32,19 +32,21 @@ pub(super) struct AnsweredRun {
 
 impl Work<'_> {
     /// Those for which somebody waits; the others are answered.
-    pub(super) fn wanted(self, batch: Vec<WaitingRequest<Job>>) -> Vec<Job> {
-        let wanted = |waiting: WaitingRequest<Job>| match unwanted(&self.post.id.name, &waiting, self.taken) {
-            None => Some(waiting.job),
-            Some(fault) => {
-                self.turn_away(waiting.job, &fault);
-                None
-            }
-        };
+    pub(super) fn wanted(self, batch: Vec<WaitingRequest<QueuedRequest>>) -> Vec<QueuedRequest> {
+        let wanted =
+            |waiting: WaitingRequest<QueuedRequest>| match unwanted(&self.post.id.name, &waiting, self.taken)
+            {
+                None => Some(waiting.job),
+                Some(fault) => {
+                    self.turn_away(waiting.job, &fault);
+                    None
+                }
+            };
         batch.into_iter().filter_map(wanted).collect()
     }
 
     /// Answers a call for which nothing was run.
-    pub(super) fn turn_away(self, job: Job, fault: &Fault) {
+    pub(super) fn turn_away(self, job: QueuedRequest, fault: &Fault) {
         if fault.code != FaultCode::Cancelled {
             job.place.waited(self.taken);
         }
@@ -56,13 +58,13 @@ impl Work<'_> {
     ///
     /// # Errors
     /// The engine panicked, in its words. The caller has been answered.
-    pub(super) fn alone(self, session: &mut dyn Session, job: Job) -> Result<(), String> {
+    pub(super) fn alone(self, session: &mut dyn Session, job: QueuedRequest) -> Result<(), String> {
         let Post { slot, watch, .. } = self.post;
         let begun = Instant::now();
         let still_wanted = || still_wanted(&job);
         slot.begin([running(&job)]);
         watch.by(job.deadline);
-        let mut turn = Turn::new(session, &still_wanted);
+        let mut turn = TaskContext::new(session, &still_wanted);
         let outcome = guarded(|| self.outputs(&job, &mut turn));
         let stopped = slot.end();
         let runs = turn.into_runs();
@@ -76,7 +78,7 @@ impl Work<'_> {
                 self.answer(job, &outputs, &AnsweredRun { took, batch: 1 });
                 Ok(())
             }
-            Ok(Err(Failure::Run(RunError::Stopped))) if stopped => {
+            Ok(Err(TaskError::Run(RunError::Stopped))) if stopped => {
                 self.post.counters.stopped();
                 job.place.stopped_after(took);
                 self.fail_stopped(job, &runs, took);
@@ -84,7 +86,7 @@ impl Work<'_> {
             }
             Ok(Err(failure)) => {
                 // What was refused before the model ran says nothing of how long a run takes.
-                if !matches!(failure, Failure::Sent(_) | Failure::Stopped(_)) {
+                if !matches!(failure, TaskError::Sent(_) | TaskError::Stopped(_)) {
                     job.place.ran(took, 1);
                 }
                 self.fail(job, &self.fault(failure, !runs.is_empty()), &runs, took);
@@ -98,17 +100,17 @@ impl Work<'_> {
     }
 
     /// What a call asks for. One of a sequence runs on its state.
-    fn outputs(self, job: &Job, turn: &mut Turn<'_>) -> Result<Vec<Tensor>, Failure> {
+    fn outputs(self, job: &QueuedRequest, turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
         let Post { tasks, sequences, .. } = self.post;
         let (Some(step), Some(sequences)) = (&job.step, sequences) else {
             return tasks.run(&job.request, turn);
         };
-        let begun = sequences.begin(step, Instant::now()).map_err(Failure::Stopped)?;
+        let begun = sequences.begin(step, Instant::now()).map_err(TaskError::Stopped)?;
         let no_tensors =
-            || Failure::Sent("a request of a sequence brings the model's own tensors".to_owned());
+            || TaskError::Sent("a request of a sequence brings the model's own tensors".to_owned());
         let request = begun.around(&job.request).ok_or_else(no_tensors)?;
         let outputs = tasks.run(&request, turn)?;
-        begun.keep(outputs, Instant::now()).map_err(Failure::Stopped)
+        begun.keep(outputs, Instant::now()).map_err(TaskError::Stopped)
     }
 
     pub(super) fn panicked(self) -> Fault {
@@ -116,13 +118,13 @@ impl Work<'_> {
         Fault::new(FaultCode::Internal, text)
     }
 
-    pub(super) fn fault(self, failure: Failure, ran: bool) -> Fault {
+    pub(super) fn fault(self, failure: TaskError, ran: bool) -> Fault {
         let name = &self.post.id.name;
         match failure {
-            Failure::Run(error @ (RunError::Failed(_) | RunError::Stopped)) => {
+            TaskError::Run(error @ (RunError::Failed(_) | RunError::Stopped)) => {
                 Fault::new(FaultCode::InferenceFailed, format!("{name} failed on this input: {error}"))
             }
-            Failure::Run(RunError::Killed(end)) => {
+            TaskError::Run(RunError::Killed(end)) => {
                 let version = self.post.id.version;
                 warn!(model = %name, %version, end, "an input has ended the process that this model has for itself");
                 let text = format!(
@@ -132,25 +134,25 @@ impl Work<'_> {
                 // Not "yes", which asks for another node's opinion: it would lose a process, too.
                 Fault { executed: Executed::Maybe, ..Fault::new(FaultCode::InferenceFailed, text) }
             }
-            Failure::Run(error @ RunError::TooLarge { .. }) => {
+            TaskError::Run(error @ RunError::TooLarge { .. }) => {
                 let fault = Fault::new(FaultCode::LimitExceeded, error.to_string());
                 Fault { executed: Executed::Yes, ..fault }
             }
-            Failure::Sent(reason) => {
+            TaskError::Sent(reason) => {
                 let fault = Fault::new(FaultCode::InvalidParams, reason);
                 Fault { executed: if ran { Executed::Yes } else { Executed::No }, ..fault }
             }
-            Failure::Outputs(reason) => {
+            TaskError::Outputs(reason) => {
                 let text = format!("{name} ran, and what it gave is not what its model.toml says: {reason}");
                 Fault::new(FaultCode::InferenceFailed, text)
             }
-            Failure::Stopped(fault) if ran => fault,
-            Failure::Stopped(fault) => Fault { executed: Executed::No, ..fault },
+            TaskError::Stopped(fault) if ran => fault,
+            TaskError::Stopped(fault) => Fault { executed: Executed::No, ..fault },
         }
     }
 
     /// Sends an answer, and keeps it where the call says so.
-    pub(super) fn answer(self, mut job: Job, outputs: &[Tensor], ran: &AnsweredRun) {
+    pub(super) fn answer(self, mut job: QueuedRequest, outputs: &[Tensor], ran: &AnsweredRun) {
         if let (Some(key), Some(cache)) = (job.cache_key.take(), &self.post.cache) {
             cache.put(key, outputs);
         }
@@ -165,23 +167,23 @@ impl Work<'_> {
         job.reply.answer(result, report, payload);
     }
 
-    pub(super) fn fail(self, job: Job, fault: &Fault, runs: &[Run], took: Duration) {
+    pub(super) fn fail(self, job: QueuedRequest, fault: &Fault, runs: &[Run], took: Duration) {
         self.post.counters.failed(fault, runs, job.arrived.elapsed(), now_ms());
         self.tell(job, fault, took);
     }
 
     /// Answers a call whose run was stopped, because nobody waits for it any more.
-    pub(super) fn fail_stopped(self, job: Job, runs: &[Run], took: Duration) {
+    pub(super) fn fail_stopped(self, job: QueuedRequest, runs: &[Run], took: Duration) {
         let fault = still_wanted(&job).err().unwrap_or_else(cancelled);
         self.fail(job, &fault, runs, took);
     }
 
-    fn tell(self, mut job: Job, fault: &Fault, took: Duration) {
+    fn tell(self, mut job: QueuedRequest, fault: &Fault, took: Duration) {
         let report = self.report(&mut job, &AnsweredRun { took, batch: 1 });
         job.reply.fail(fault, Some(&report));
     }
 
-    fn report(self, job: &mut Job, ran: &AnsweredRun) -> RunReport {
+    fn report(self, job: &mut QueuedRequest, ran: &AnsweredRun) -> RunReport {
         let us = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         RunReport {
             node: self.post.node,
@@ -195,7 +197,7 @@ impl Work<'_> {
 }
 
 /// What the watch knows of a call that runs.
-pub(super) fn running(job: &Job) -> RunningCall {
+pub(super) fn running(job: &QueuedRequest) -> RunningCall {
     RunningCall { cancelled: job.reply.cancelled(), deadline: job.deadline }
 }
 
@@ -204,7 +206,7 @@ fn cancelled() -> Fault {
 }
 
 /// Whether anybody waits for the rest of a call that is being worked on.
-pub(super) fn still_wanted(job: &Job) -> Result<(), Fault> {
+pub(super) fn still_wanted(job: &QueuedRequest) -> Result<(), Fault> {
     if job.reply.cancelled().is_set() {
         return Err(cancelled());
     }

@@ -75,7 +75,7 @@ impl PushArgs {
         let what = format!("{} cannot be pushed", path.display());
         let wrong = |why: String, remedy: &str| Failure::new(Exit::Failure, what.clone(), why, remedy);
         let LocalVersion { name: own_name, mut files } =
-            LocalVersion::find(&path).map_err(|why| wrong(why, ""))?;
+            lineside_node::local_version(&path).map_err(|why| wrong(why, ""))?;
         let name = name.or(own_name).ok_or_else(|| {
             let why = "a model cannot have the name of this file";
             Failure::new(Exit::Usage, what.clone(), why, "give it another one with --name NAME")

@@ -68,7 +68,7 @@ impl SignArgs {
         let Self { path, name, no_inherit, authority, .. } = self;
         let what = format!("{} cannot be signed", path.display());
         let fail = |why: String, remedy: &str| Failure::new(Exit::Failure, what.clone(), why, remedy);
-        let local = LocalVersion::find(&path).map_err(|why| fail(why, ""))?;
+        let local = lineside_node::local_version(&path).map_err(|why| fail(why, ""))?;
         let name = name.or_else(|| local.name.clone()).ok_or_else(|| {
             fail("a model cannot have the name of this file".to_owned(), "name it with --name NAME")
         })?;

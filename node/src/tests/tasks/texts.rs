@@ -1,6 +1,7 @@
 //! Texts in, vectors out.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::Path,
     sync::{
@@ -10,21 +11,22 @@ use std::{
 };
 
 use lineside_disk::text;
+use lineside_node_repository::{
+    Signature,
+    settings::{Folder, Source},
+};
+use lineside_node_runtime::backend::{RunError, Session, Stopper};
+use lineside_node_tasks::{TaskContext, TaskError, Tasks, schema};
 use lineside_wire::{Datatype, Fault, FaultCode, Parameter, Task, Tensor, TensorSpec, bytes_tensor};
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::{floor, lamp, png, prediction, put, reason, refused};
-use crate::{
-    engine::{RunError, Session, Signature, Stopper},
-    settings::{Embed, Folder, Settings},
-    task::{Failure, Tasks, Turn},
-    tests::{
-        floor::Request,
-        graph::{FLOAT, INT64, Network, Type, look_up},
-        onnx::{models, samples},
-        workshop::NoBrake,
-    },
+use crate::tests::{
+    floor::Request,
+    graph::{FLOAT, INT64, Network, Type, look_up},
+    onnx::{models, samples},
+    workshop::NoBrake,
 };
 
 /// A tokenizer of whole words, as the library writes it.
@@ -273,17 +275,17 @@ impl Session for Counting {
 
 #[test]
 fn a_call_of_many_runs_ends_between_two_of_them_when_nobody_waits() {
-    let home = lexicon("", true);
+    let home = lexicon("[embed]\n", true);
     let spec =
         |name: &str, datatype, rank| TensorSpec { name: name.to_owned(), datatype, shape: vec![-1; rank] };
     let signature = Signature {
         inputs: vec![spec("input_ids", Datatype::Int64, 2), spec("attention_mask", Datatype::Int64, 2)],
         outputs: vec![spec("y", Datatype::Fp32, 3)],
     };
-    let settings = Settings { embed: Some(Embed::default()), ..Settings::default() };
+    let (_, settings) = Source::read(home.path(), Path::new("lexicon/model.toml"), schema()).unwrap();
     let model = fs::canonicalize(home.path()).unwrap().join("lexicon/1/model.onnx");
     let folder = Folder::new(home.path(), &model, Path::new("lexicon/model.toml")).unwrap();
-    let tasks = Tasks::new(&settings, &signature, &folder).unwrap();
+    let tasks = Tasks::new(&settings, &signature, &folder, &BTreeMap::new()).unwrap();
     let params = Request::of("lexicon").task(Task::Embed).outbound().params;
     let texts = bytes_tensor(std::iter::repeat_n(&b"weld"[..], 320)).unwrap();
     let texts = Tensor::new(Task::TEXT, Datatype::Bytes, vec![320], texts.into()).unwrap();
@@ -294,10 +296,10 @@ fn a_call_of_many_runs_ends_between_two_of_them_when_nobody_waits() {
     let wanted = || {
         if runs.load(Ordering::Relaxed) < 3 { Ok(()) } else { Err(Fault::new(FaultCode::Cancelled, "gone")) }
     };
-    let mut turn = Turn::new(&mut session, &wanted);
-    assert!(matches!(tasks.run(&request, &mut turn), Err(Failure::Stopped(_))));
+    let mut turn = TaskContext::new(&mut session, &wanted);
+    assert!(matches!(tasks.run(&request, &mut turn), Err(TaskError::Stopped(_))));
     assert_eq!((runs.load(Ordering::Relaxed), turn.into_runs().len()), (3, 3));
-    let mut turn = Turn::new(&mut session, &|| Ok(()));
+    let mut turn = TaskContext::new(&mut session, &|| Ok(()));
     assert_eq!(tasks.run(&request, &mut turn).unwrap()[0].shape.dims(), [320, 1]);
     assert_eq!(turn.into_runs().iter().map(|run| run.rows).sum::<u64>(), 320);
 }

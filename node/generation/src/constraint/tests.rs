@@ -1,0 +1,200 @@
+//! What masks allow, and what they cost:
+//! `cargo test --release -p lineside-node-generation --lib masks -- --nocapture` prints it.
+
+use std::{
+    env,
+    ffi::OsString,
+    io::{self, Read as _},
+    thread::sleep,
+    time::Duration,
+};
+
+use serde_json::{Map, Value, json};
+use tokio::time::Instant;
+
+use super::*;
+use crate::{sampling::SamplerParams, test_tokenizer::bytes_file};
+
+/// Makes this test binary the child process that prepares a schema.
+const CHILD: &str = "LINESIDE_TEST_SCHEMA";
+
+/// Not a test of its own: the process that [`validator`] starts.
+#[test]
+fn the_other_side() {
+    if env::var_os(CHILD).is_some() {
+        let mut request = Vec::new();
+        io::stdin().read_to_end(&mut request).unwrap();
+        child(request.strip_prefix(MARK).unwrap(), io::stdout()).unwrap();
+    }
+}
+
+fn validator() -> SchemaValidator {
+    let this = env::current_exe().unwrap().into_os_string();
+    let rest = ["--exact", "constraint::tests::the_other_side", "--nocapture", "--test-threads=1"]
+        .map(OsString::from);
+    let arguments = [OsString::from(format!("{CHILD}=1")), this].into_iter().chain(rest).collect();
+    SchemaValidator { program: "/usr/bin/env".into(), arguments }
+}
+
+/// The tokenizer of SmolLM2 where it was fetched, with 49,152 tokens; else that of the toy models.
+fn tokenizer() -> TextTokenizer {
+    let fetched = concat!(env!("CARGO_MANIFEST_DIR"), "/../../models/real/smollm2/1/tokenizer.json");
+    TextTokenizer::new(&std::fs::read(fetched).unwrap_or_else(|_| bytes_file())).unwrap()
+}
+
+fn compiled(constraints: &Constraints, schema: &Value) -> Result<Constraint, Fault> {
+    let format = ResponseFormat::Schema(serde_json::value::to_raw_value(schema).unwrap());
+    loop {
+        let compiled = constraints.compile(grammar(&format, None).unwrap().unwrap(), &[]);
+        let pause = compiled.as_ref().err().and_then(|fault| fault.retry_after_ms);
+        // Behind a trial that took long there is a pause, which a slow machine gets to see.
+        let Some(pause) = pause else { return compiled };
+        sleep(Duration::from_millis(pause));
+    }
+}
+
+/// Writes a text token by token, as a model does that likes nothing else; and how long each choice took.
+fn write(constraint: &mut Constraint, tokens: &[u32], vocabulary: usize) -> Result<Vec<Duration>, Fault> {
+    let mut sampler = Sampler::new(SamplerParams::default(), 0, None, &[], &[]);
+    let choose = |token: &u32| {
+        let mut logits = vec![0.0; vocabulary];
+        logits[*token as usize] = 9.0;
+        let begun = Instant::now();
+        let chosen = constraint.choose(&mut sampler, &mut logits)?;
+        assert_eq!(chosen.token, *token, "the schema allows what meets it");
+        Ok(begun.elapsed())
+    };
+    tokens.iter().map(choose).collect()
+}
+
+#[test]
+fn masks_cost_little_beside_a_step_of_the_model() {
+    let tokenizer = Arc::new(tokenizer());
+    let constraints = Constraints::new(Arc::clone(&tokenizer), Vec::new(), None);
+    let schema = json!({
+        "type": "object",
+        "properties": {
+            "part": {"type": "string", "maxLength": 40},
+            "defects": {"type": "array", "items": {
+                "type": "object",
+                "properties": {"kind": {"enum": ["scratch", "dent", "stain"]}, "depth": {"type": "number"}},
+                "required": ["kind", "depth"],
+                "additionalProperties": false,
+            }},
+            "remark": {"type": "string"},
+            "next": {"type": "string", "format": "date-time"},
+        },
+        "required": ["part", "defects", "remark", "next"],
+        "additionalProperties": false,
+    });
+    let answer = r#"{"part": "lid of the left gearbox", "defects": [{"kind": "scratch", "depth": 0.25}, {"kind": "dent",
+        "depth": 1.5}], "remark": "Zwei Kratzer, 壳体 in Ordnung; look \"again\" tomorrow.", "next": "2026-12-24T08:00:00Z"}"#;
+    let tokens = tokenizer.encode(answer, false).unwrap();
+    let begun = Instant::now();
+    let mut first = compiled(&constraints, &schema).unwrap();
+    let prepared = begun.elapsed();
+    write(&mut first, &tokens, tokenizer.vocabulary()).unwrap();
+    assert!(first.is_complete());
+    let begun = Instant::now();
+    let mut second = compiled(&constraints, &schema).unwrap();
+    let compiled = begun.elapsed();
+    let mut took = write(&mut second, &tokens, tokenizer.vocabulary()).unwrap();
+    took.sort();
+    println!(
+        "{} tokens, of a vocabulary of {}: a mask takes {:?}, at most {:?}, on average {:?}; a schema {compiled:?}, the \
+         first one {prepared:?}",
+        took.len(),
+        tokenizer.vocabulary(),
+        took[took.len() / 2],
+        took[took.len() - 1],
+        took.iter().sum::<Duration>() / u32::try_from(took.len()).unwrap(),
+    );
+}
+
+#[test]
+fn a_schema_that_takes_too_much_work_ends_its_own_text() {
+    let tokenizer = Arc::new(tokenizer());
+    let constraints = Constraints::new(Arc::clone(&tokenizer), Vec::new(), None);
+    // At each name, any of those behind it could come.
+    let names = (0..3_000).map(|number| (format!("p{number}"), json!({"type": "string"})));
+    let slow = json!({"type": "object", "properties": names.collect::<Map<_, _>>()});
+    let tokens = tokenizer.encode(r#"{"p7": "x"}"#, false).unwrap();
+    let written = compiled(&constraints, &slow)
+        .and_then(|mut constraint| write(&mut constraint, &tokens, tokenizer.vocabulary()));
+    let fault = written.unwrap_err();
+    assert!(fault.message.contains("complex"), "{fault}");
+}
+
+#[test]
+fn a_long_chain_of_references_leaves_the_node_alive() {
+    let constraints = Constraints::new(Arc::new(tokenizer()), Vec::new(), None);
+    let links = (1..10_000).map(|next| json!({"$ref": format!("#/$defs/{next}")}));
+    let links: Vec<_> = links.chain([json!({"type": "null"})]).collect();
+    // Refused or met: either is well.
+    drop(compiled(&constraints, &json!({"$ref": "#/$defs/0", "$defs": links})));
+    assert!(compiled(&constraints, &json!({"type": "null"})).is_ok());
+}
+
+#[test]
+fn a_long_schema_is_refused_where_its_parts_are_merged() {
+    let read = |part: Value| {
+        let names = (0..2_000).map(|number| (format!("part-{number}"), json!({"type": "string"})));
+        let names: Map<_, _> = names.chain([("last".to_owned(), part)]).collect();
+        let schema = serde_json::value::to_raw_value(&json!({"properties": names})).unwrap();
+        grammar(&ResponseFormat::Schema(schema), None)
+    };
+    for part in [
+        json!({"anyOf": [{"type": "null"}, {"$ref": "#/properties/part-0"}], "title": "Last", "default": null}),
+        json!({"allOf": [{"$ref": "#/properties/part-0"}], "description": "The last one."}),
+        json!({"type": "string", "enum": ["lid", "gearbox"]}),
+    ] {
+        assert!(read(part.clone()).is_ok(), "{part}");
+    }
+    for part in [
+        json!({"allOf": [{"$ref": "#/properties/part-0"}, {"maxLength": 5}]}),
+        json!({"oneOf": [{"type": "null"}, {"type": "string"}]}),
+        json!({"$ref": "#/properties/part-0", "maxLength": 5}),
+        json!({"items": {"anyOf": [{"type": "null"}, {"type": "string"}], "maxLength": 5}}),
+    ] {
+        assert!(read(part.clone()).unwrap_err().contains("at most 32768"), "{part}");
+    }
+}
+
+/// Each part holds the one before it twice, with a rule more, for which it is copied.
+fn doubled(times: usize) -> Value {
+    let part = |before: usize| {
+        let more = json!({"type": "object", "properties": {"more": {"type": "null"}}});
+        let part = json!({"allOf": [{"$ref": format!("#/$defs/{before}")}, more]});
+        json!({"type": "object", "properties": {"left": part, "right": part}})
+    };
+    let first = json!({"type": "object", "properties": {"name": {"type": "string"}}});
+    let parts: Vec<_> = [first].into_iter().chain((0..times).map(part)).collect();
+    json!({"$ref": format!("#/$defs/{times}"), "$defs": parts})
+}
+
+#[test]
+fn a_short_schema_that_would_take_gigabytes_is_refused_and_others_are_not_disturbed() {
+    let constraints = Constraints::new(Arc::new(tokenizer()), Vec::new(), Some(validator()));
+    let long = doubled(40);
+    assert!(long.to_string().len() < 10_000);
+    for _ in 0..2 {
+        let begun = Instant::now();
+        let fault = compiled(&constraints, &long).map(drop).unwrap_err();
+        assert_eq!(fault.code, FaultCode::InvalidParams);
+        assert!(fault.message.contains("128 MiB") && fault.message.contains("allOf"), "{fault}");
+        println!("refused in {:?}", begun.elapsed());
+    }
+    for usual in [doubled(3), json!({"allOf": [{"type": "integer"}, {"minimum": 3}]})] {
+        compiled(&constraints, &usual).unwrap();
+    }
+    // In the library's own words, though another process has heard them.
+    let wrong = compiled(&constraints, &json!({"allOf": [{"type": "weld"}, {}]})).map(drop).unwrap_err();
+    assert!(wrong.message.contains("weld"), "{wrong}");
+}
+
+#[test]
+fn complaints_are_told_without_the_grammar() {
+    let told = "at 2(9): failed to compile JSON schema: Unknown format: weld\n   1 | start: answer\n   2 | answer: %json {}";
+    assert_eq!(reason(told), "Unknown format: weld");
+    assert_eq!(reason("Parser Error: no\n<non-verbose/>"), "Parser Error: no");
+}

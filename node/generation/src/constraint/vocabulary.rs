@@ -1,0 +1,47 @@
+//! A model's vocabulary as `llguidance` reads it: the bytes of each token, as a tree.
+
+use std::sync::Arc;
+
+use llguidance::toktrie::{INVALID_TOKEN, TokEnv, TokRxInfo, TokTrie, TokenId, TokenizerEnv};
+
+use crate::tokens::TextTokenizer;
+
+pub(super) struct Vocabulary(TokTrie);
+
+impl Vocabulary {
+    /// # Errors
+    /// The tokenizer does not tell the bytes of its tokens.
+    pub(super) fn new(tokenizer: &TextTokenizer, end_tokens: &[u32]) -> Result<Self, String> {
+        let tokens = tokenizer.token_bytes()?;
+        let count = u32::try_from(tokens.len()).map_err(|error| error.to_string())?;
+        let ends: Vec<TokenId> = end_tokens.iter().copied().filter(|token| *token < count).collect();
+        let tree = TokTrie::from(&TokRxInfo::new(count, INVALID_TOKEN), &tokens);
+        Ok(Self(if ends.is_empty() { tree } else { tree.with_eos_tokens(&ends) }))
+    }
+
+    /// So many tokens, of which only the bytes have a text.
+    pub(super) fn of_bytes(count: u32) -> Self {
+        let tokens: Vec<Vec<u8>> =
+            (0..count).map(|token| u8::try_from(token).into_iter().collect()).collect();
+        Self(TokTrie::from(&TokRxInfo::new(count, INVALID_TOKEN), &tokens))
+    }
+
+    pub(super) fn into_env(self) -> TokEnv {
+        Arc::new(self)
+    }
+}
+
+impl TokenizerEnv for Vocabulary {
+    fn tok_trie(&self) -> &TokTrie {
+        &self.0
+    }
+
+    fn tokenize_bytes(&self, text: &[u8]) -> Vec<TokenId> {
+        self.0.greedy_tokenize(text)
+    }
+
+    /// The model itself chooses among the ways to write a text that is given.
+    fn tokenize_is_canonical(&self) -> bool {
+        false
+    }
+}

@@ -1,0 +1,118 @@
+//! Loads the tokenizer and the chat template in a language model's folder.
+
+use std::path::Path;
+
+use lineside_node_repository::language_model::{
+    CONFIG_BYTES_MAX, FolderError, ModelDescription, TEMPLATE, TOKENIZER, TOKENIZER_BYTES_MAX,
+    TOKENIZER_CONFIG, describe, files_hash, optional, read_text,
+};
+use serde::Deserialize;
+
+use crate::{
+    template::{ChatTemplate, Marks},
+    tokens::TextTokenizer,
+};
+
+/// A language model's folder, loaded but for the graph.
+pub(crate) struct ModelFolder {
+    pub(crate) model: ModelDescription,
+    pub(crate) tokenizer: TextTokenizer,
+    /// `None` for a model that only completes text.
+    pub(crate) template: Option<ChatTemplate>,
+    /// The hash of all its files but the graph and its weights.
+    pub(crate) files: String,
+}
+
+impl ModelFolder {
+    /// # Errors
+    /// See [`FolderError`].
+    pub(crate) fn read(folder: &Path) -> Result<Self, FolderError> {
+        let mut model = describe(folder)?;
+        if !model.graph.is_file() {
+            return Err(FolderError::Missing(model.graph));
+        }
+        let path = folder.join(TOKENIZER);
+        let tokenizer = TextTokenizer::new(read_text(&path, TOKENIZER_BYTES_MAX)?.as_bytes())
+            .map_err(|reason| FolderError::Unreadable { path, reason })?;
+        let config: TokenizerConfig = optional(&folder.join(TOKENIZER_CONFIG))?.unwrap_or_default();
+        let marks = config.marks();
+        // Chat models end an answer with another token than the base model that their settings may be of.
+        let end = marks.eos.as_deref().and_then(|mark| tokenizer.token(mark));
+        model.end_tokens.extend(end.filter(|end| !model.end_tokens.contains(end)));
+        let template = template(folder, config, marks)?;
+        Ok(Self { model, tokenizer, template, files: files_hash(folder) })
+    }
+}
+
+fn template(
+    folder: &Path,
+    config: TokenizerConfig,
+    marks: Marks,
+) -> Result<Option<ChatTemplate>, FolderError> {
+    let mut path = folder.join(TEMPLATE);
+    let source = if path.is_file() {
+        Some(read_text(&path, CONFIG_BYTES_MAX)?)
+    } else {
+        path = folder.join(TOKENIZER_CONFIG);
+        config.chat_template.and_then(Templates::chosen)
+    };
+    let template = source.map(|source| ChatTemplate::new(&source, marks)).transpose();
+    template
+        .map_err(|reason| FolderError::Unreadable { path, reason: format!("its chat template: {reason}") })
+}
+
+/// The part of a `tokenizer_config.json` that matters here.
+#[derive(Default, Deserialize)]
+struct TokenizerConfig {
+    bos_token: Option<Mark>,
+    eos_token: Option<Mark>,
+    pad_token: Option<Mark>,
+    unk_token: Option<Mark>,
+    chat_template: Option<Templates>,
+}
+
+impl TokenizerConfig {
+    fn marks(&self) -> Marks {
+        let text = |mark: &Option<Mark>| match mark {
+            Some(Mark::Text(text) | Mark::Token { content: text }) => Some(text.clone()),
+            None => None,
+        };
+        let Self { bos_token, eos_token, pad_token, unk_token, .. } = self;
+        Marks { bos: text(bos_token), eos: text(eos_token), pad: text(pad_token), unk: text(unk_token) }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Mark {
+    Text(String),
+    Token { content: String },
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Templates {
+    One(String),
+    Several(Vec<NamedTemplate>),
+}
+
+#[derive(Deserialize)]
+struct NamedTemplate {
+    name: String,
+    template: String,
+}
+
+impl Templates {
+    fn chosen(self) -> Option<String> {
+        match self {
+            Self::One(template) => Some(template),
+            Self::Several(mut all) => {
+                let at = all.iter().position(|template| template.name == "default").unwrap_or_default();
+                (at < all.len()).then(|| all.swap_remove(at).template)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,37 @@
+//! The number of generations that run on a node: its load, and what draining waits for.
+
+use tokio::sync::watch;
+
+/// Counts running generations; a long one also counts for the slots that it displaces.
+#[derive(Clone, Debug, Default)]
+pub struct RunningGenerations(watch::Sender<u32>);
+
+impl RunningGenerations {
+    pub fn count(&self) -> u32 {
+        *self.0.borrow()
+    }
+
+    /// Waits until there is none. Cancel-safe.
+    pub async fn until_none(&self) {
+        // Fails only where nobody can change it any more, and this can.
+        drop(self.0.subscribe().wait_for(|count| *count == 0).await);
+    }
+
+    pub fn take(&self, slots: usize) -> SlotPermit {
+        let slots = u32::try_from(slots).unwrap_or_default();
+        self.0.send_modify(|count| *count += slots);
+        SlotPermit { count: self.0.clone(), slots }
+    }
+}
+
+/// Counts as running until it is dropped.
+pub struct SlotPermit {
+    count: watch::Sender<u32>,
+    slots: u32,
+}
+
+impl Drop for SlotPermit {
+    fn drop(&mut self) {
+        self.count.send_modify(|count| *count -= self.slots);
+    }
+}

@@ -1,0 +1,402 @@
+//! Chooses the next token.
+//!
+//! ```text
+//!   logits ─> repetition penalty ─> mask ─> temperature ─> top-k ─> top-p ─> min-p ─> draw       (temperature 0: the largest)
+//! ```
+//!
+//! Pure state: the same seed and logits always give the same tokens.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+/// Sampling options with every default filled in.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct SamplerParams {
+    /// 0 always takes the likeliest token; 1 leaves the model's own probabilities.
+    pub(crate) temperature: f32,
+    /// Only so many of the likeliest tokens are drawn from; 0 is all.
+    pub(crate) top_k: u32,
+    /// Only the likeliest tokens that together have this probability are drawn from; 1 is all.
+    pub(crate) top_p: f32,
+    /// Only tokens that are at least so likely, as a part of the likeliest one's probability, are drawn from; 0 is all.
+    pub(crate) min_p: f32,
+    /// Above 1, tokens that were there before become less likely.
+    pub(crate) repetition_penalty: f32,
+}
+
+impl Default for SamplerParams {
+    /// The likeliest token each time.
+    fn default() -> Self {
+        Self { temperature: 0.0, top_k: 0, top_p: 1.0, min_p: 0.0, repetition_penalty: 1.0 }
+    }
+}
+
+/// The token that was chosen.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SampledToken {
+    pub(crate) token: u32,
+    /// Natural logarithms of the probabilities that the model gave this token, and then the likeliest ones. Empty where that
+    /// was not asked for.
+    pub(crate) logprobs: Vec<(u32, f32)>,
+}
+
+/// A token that may be drawn.
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    token: u32,
+    /// How likely it is: the likeliest one weighs 1.
+    weight: f32,
+}
+
+/// Bits of a weight that do not count for its class. Those that are left make eight classes for each power of two.
+const CLASS_SHIFT: u32 = 20;
+const CLASSES: usize = (1_f32.to_bits() >> CLASS_SHIFT) as usize + 1;
+
+impl Candidate {
+    /// Those of a higher class weigh more: the bits of positive numbers are in the order of the numbers.
+    fn class(self) -> usize {
+        ((self.weight.to_bits() >> CLASS_SHIFT) as usize).min(CLASSES - 1)
+    }
+
+    /// The likeliest first; of equal ones the first token.
+    fn rank(self) -> (Reverse<u32>, u32) {
+        (Reverse(self.weight.to_bits()), self.token)
+    }
+}
+
+/// Chooses the tokens of one text.
+#[derive(Clone, Debug)]
+pub(crate) struct Sampler {
+    sampling: SamplerParams,
+    random: Random,
+    /// How many of the likeliest tokens are told beside each; `None` tells no probabilities.
+    logprobs: Option<usize>,
+    /// Tokens that were there before, for the penalty.
+    seen: BTreeSet<u32>,
+}
+
+impl Sampler {
+    /// For the answer to a prompt, of which `begun` are there already: the next token is the one that would have come.
+    pub(crate) fn new(
+        sampling: SamplerParams,
+        seed: u64,
+        logprobs: Option<usize>,
+        prompt: &[u32],
+        begun: &[u32],
+    ) -> Self {
+        let random = Random::behind(seed, begun.len() as u64);
+        let mut sampler = Self { sampling, random, logprobs, seen: BTreeSet::new() };
+        if sampler.is_penalised() {
+            sampler.seen.extend(prompt.iter().chain(begun));
+        }
+        sampler
+    }
+
+    /// The next token. Changes the logits.
+    pub(crate) fn choose(&mut self, logits: &mut [f32]) -> SampledToken {
+        self.choose_of(logits, |_| {})
+    }
+
+    /// The next token of those that `exclude` leaves, which makes the logits of others negative infinity.
+    pub(crate) fn choose_of(&mut self, logits: &mut [f32], exclude: impl FnOnce(&mut [f32])) -> SampledToken {
+        // The model's own probabilities: those before anything was changed.
+        let told = self.logprobs.map(|count| {
+            let sum = log_sum(logits);
+            let likeliest = largest(logits, count).into_iter();
+            let likeliest: Vec<_> = likeliest.map(|(token, logit)| (token, logit - sum)).collect();
+            (logits.to_vec(), sum, likeliest)
+        });
+        for token in &self.seen {
+            if let Some(logit) = logits.get_mut(*token as usize) {
+                let penalty = self.sampling.repetition_penalty;
+                *logit = if *logit > 0.0 { *logit / penalty } else { *logit * penalty };
+            }
+        }
+        exclude(logits);
+        let token = if self.sampling.temperature > 0.0 { self.draw(logits) } else { argmax(logits) };
+        if self.is_penalised() {
+            self.seen.insert(token);
+        }
+        let logprobs = told.map(|(own, sum, likeliest)| {
+            let chosen = own.get(token as usize).map(|logit| (token, logit - sum));
+            chosen.into_iter().chain(likeliest).collect()
+        });
+        SampledToken { token, logprobs: logprobs.unwrap_or_default() }
+    }
+
+    fn is_penalised(&self) -> bool {
+        (self.sampling.repetition_penalty - 1.0).abs() > f32::EPSILON
+    }
+
+    fn draw(&mut self, logits: &[f32]) -> u32 {
+        let SamplerParams { temperature, top_k, top_p, min_p, .. } = self.sampling;
+        let most = largest_logit(logits);
+        let candidate =
+            |(token, logit): (u32, f32)| Candidate { token, weight: ((logit - most) / temperature).exp() };
+        // In the order of the vocabulary, not by how likely they are: two that are nearly equal may change places when the
+        // same text is read in other parts.
+        let mut candidates: Vec<Candidate> = if top_k > 0 && (top_k as usize) < logits.len() {
+            let mut likeliest = largest(logits, top_k as usize);
+            likeliest.sort_unstable_by_key(|(token, _)| *token);
+            likeliest.into_iter().map(candidate).collect()
+        } else {
+            (0..u32::MAX).zip(logits.iter().copied()).map(candidate).collect()
+        };
+        if top_p < 1.0
+            && let Some(last) = last_of_nucleus(&candidates, mass(&candidates) * top_p)
+        {
+            candidates.retain(|candidate| candidate.rank() <= last.rank());
+        }
+        if min_p > 0.0 {
+            candidates.retain(|candidate| candidate.weight >= min_p);
+        }
+        let drawn = self.random.next() * mass(&candidates);
+        // Rounding may leave a rest.
+        reaching(&candidates, drawn).map_or_else(|| argmax(logits), |candidate| candidate.token)
+    }
+}
+
+fn mass(candidates: &[Candidate]) -> f32 {
+    candidates.iter().map(|candidate| candidate.weight).sum()
+}
+
+/// The first one with which they weigh more than this.
+fn reaching(candidates: &[Candidate], mut weight: f32) -> Option<Candidate> {
+    candidates.iter().copied().find(|candidate| {
+        weight -= candidate.weight;
+        weight < 0.0
+    })
+}
+
+/// The least likely of the likeliest ones that together have this weight; `None` where it takes all. Only its class is
+/// sorted: to sort the vocabulary takes as long as the model needs for a token.
+fn last_of_nucleus(candidates: &[Candidate], mut wanted: f32) -> Option<Candidate> {
+    let mut masses = [0_f32; CLASSES];
+    candidates.iter().for_each(|candidate| masses[candidate.class()] += candidate.weight);
+    let class = masses.iter().rposition(|mass| {
+        let is_enough = wanted <= *mass;
+        if !is_enough {
+            wanted -= mass;
+        }
+        is_enough
+    })?;
+    let mut of_class: Vec<_> =
+        candidates.iter().copied().filter(|candidate| candidate.class() == class).collect();
+    of_class.sort_unstable_by_key(|candidate| candidate.rank());
+    reaching(&of_class, wanted.next_down()).or(of_class.last().copied())
+}
+
+/// The tokens with the largest logits, and those logits, sorted; of equal ones the first.
+fn largest(logits: &[f32], count: usize) -> Vec<(u32, f32)> {
+    let order = |one: &(u32, f32), other: &(u32, f32)| other.1.total_cmp(&one.1).then(one.0.cmp(&other.0));
+    let Some(last) = count.checked_sub(1) else { return Vec::new() };
+    let mut best = Vec::with_capacity(logits.len().min(2 * count));
+    // What is not above the last of the best so far is passed over: soon that is nearly all.
+    let mut least: Option<f32> = None;
+    for (token, logit) in (0..u32::MAX).zip(logits.iter().copied()) {
+        if least.is_some_and(|least| logit <= least) {
+            continue;
+        }
+        best.push((token, logit));
+        if best.len() == 2 * count {
+            least = Some(best.select_nth_unstable_by(last, order).1.1);
+            best.truncate(count);
+        }
+    }
+    best.sort_unstable_by(order);
+    best.truncate(count);
+    best
+}
+
+/// The first of the largest.
+fn argmax(logits: &[f32]) -> u32 {
+    let most = largest_logit(logits);
+    let first = logits.iter().position(|logit| *logit == most);
+    first.and_then(|first| u32::try_from(first).ok()).unwrap_or_default()
+}
+
+/// The largest number. In lanes, which the compiler makes vector instructions of: the vocabulary is long.
+fn largest_logit(logits: &[f32]) -> f32 {
+    let larger = |one: f32, other: f32| if other > one { other } else { one };
+    let (chunks, rest) = logits.as_chunks::<16>();
+    let mut lanes = [f32::NEG_INFINITY; 16];
+    for chunk in chunks {
+        lanes.iter_mut().zip(chunk).for_each(|(lane, logit)| *lane = larger(*lane, *logit));
+    }
+    lanes.into_iter().chain(rest.iter().copied()).fold(f32::NEG_INFINITY, larger)
+}
+
+/// The logarithm of the sum of all exponentials: what turns a logit into a logarithm of a probability.
+fn log_sum(logits: &[f32]) -> f32 {
+    let most = largest_logit(logits);
+    let sum: f64 = logits.iter().map(|logit| f64::from((logit - most).exp())).sum();
+    most + (sum.ln() as f32)
+}
+
+/// `SplitMix64`: the same numbers for a seed in every version of this program.
+#[derive(Clone, Copy, Debug)]
+struct Random(u64);
+
+impl Random {
+    const STEP: u64 = 0x9e37_79b9_7f4a_7c15;
+
+    /// Behind so many numbers: each token has one of its own.
+    const fn behind(seed: u64, count: u64) -> Self {
+        Self(seed.wrapping_add(Self::STEP.wrapping_mul(count)))
+    }
+
+    /// From 0 to just below 1.
+    fn next(&mut self) -> f32 {
+        self.0 = self.0.wrapping_add(Self::STEP);
+        let mut bits = self.0;
+        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        bits ^= bits >> 31;
+        // 24 bits: what the fraction of a number holds.
+        (bits >> 40) as f32 / (1_u32 << 24) as f32
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Probabilities 0.5, 0.3, 0.15 and 0.05, in another order.
+    fn logits() -> Vec<f32> {
+        [0.15_f32, 0.5, 0.05, 0.3].map(f32::ln).to_vec()
+    }
+
+    /// How often each token comes in a thousand draws.
+    fn drawn(sampling: SamplerParams) -> [usize; 4] {
+        let mut sampler = Sampler::new(sampling, 7, None, &[], &[]);
+        let mut counts = [0; 4];
+        (0..1000).for_each(|_| counts[sampler.choose(&mut logits()).token as usize] += 1);
+        counts
+    }
+
+    const WARM: SamplerParams =
+        SamplerParams { temperature: 1.0, top_k: 0, top_p: 1.0, min_p: 0.0, repetition_penalty: 1.0 };
+
+    #[test]
+    fn without_temperature_the_likeliest_token_comes() {
+        assert_eq!(drawn(SamplerParams::default()), [0, 1000, 0, 0]);
+        assert_eq!(argmax(&[1.0, 3.0, 3.0, f32::NAN]), 1);
+    }
+
+    #[test]
+    fn tokens_come_as_often_as_they_are_likely() {
+        let counts = drawn(WARM);
+        for (count, expected) in counts.into_iter().zip([150, 500, 50, 300_usize]) {
+            assert!(count.abs_diff(expected) < 50, "{counts:?}");
+        }
+        let cold = drawn(SamplerParams { temperature: 0.3, ..WARM });
+        assert!(cold[1] > 800, "{cold:?}");
+    }
+
+    #[test]
+    fn top_k_top_p_and_min_p_leave_the_unlikely_out() {
+        let [third, first, fourth, second] = drawn(SamplerParams { top_k: 2, ..WARM });
+        assert!(third + fourth == 0 && first > 550 && second > 300, "{first} {second}");
+        let [third, first, fourth, second] = drawn(SamplerParams { top_p: 0.9, ..WARM });
+        assert!(fourth == 0 && third > 100 && first > 450 && second > 250, "{first} {second} {third}");
+        assert_eq!(drawn(SamplerParams { top_p: 0.4, ..WARM }), [0, 1000, 0, 0]);
+        assert_eq!(drawn(SamplerParams { top_p: 0.0, ..WARM }), [0, 1000, 0, 0]);
+        let [third, first, fourth, second] = drawn(SamplerParams { min_p: 0.5, ..WARM });
+        assert!(third + fourth == 0 && first > 550 && second > 300, "{first} {second}");
+        assert_eq!(drawn(SamplerParams { min_p: 1.0, ..WARM }), [0, 1000, 0, 0]);
+    }
+
+    #[test]
+    fn top_p_looks_at_the_whole_vocabulary_where_it_must() {
+        let mut sampler = Sampler::new(SamplerParams { top_p: 0.9, ..WARM }, 1, None, &[], &[]);
+        let tokens: BTreeSet<u32> = (0..5000).map(|_| sampler.choose(&mut [0.0; 1000]).token).collect();
+        assert!(tokens.len() > 800 && tokens.iter().all(|token| *token < 901), "{}", tokens.len());
+    }
+
+    #[test]
+    fn the_likeliest_tokens_are_those_that_sorting_the_vocabulary_gives() {
+        let mut random = Random(3);
+        // Whole sixteenths, so that some are equal.
+        let logits: Vec<f32> = (0..5000).map(|_| (random.next() * -200.0).round() / 16.0).collect();
+        let mut sorted: Vec<(u32, f32)> = (0..).zip(logits.iter().copied()).collect();
+        sorted.sort_by(|one, other| other.1.total_cmp(&one.1));
+        for count in [0, 1, 40, 2500, 4999, 6000] {
+            assert_eq!(largest(&logits, count), sorted[..count.min(5000)], "{count}");
+        }
+        let candidate = |(token, logit): (u32, f32)| Candidate { token, weight: logit.exp() };
+        let all: Vec<_> = (0..).zip(logits).map(candidate).collect();
+        let sorted: Vec<_> = sorted.into_iter().map(candidate).collect();
+        for at in [0, 1, 30, 700, 1500] {
+            let wanted = mass(&sorted[..at]) + sorted[at].weight / 2.0;
+            assert_eq!(last_of_nucleus(&all, wanted).unwrap().token, sorted[at].token, "{at}");
+        }
+    }
+
+    #[test]
+    fn logits_that_are_no_numbers_give_a_token_all_the_same() {
+        for odd in [f32::NAN, f32::INFINITY, f32::NEG_INFINITY] {
+            for top_k in [0, 2] {
+                let mut sampler =
+                    Sampler::new(SamplerParams { top_k, top_p: 0.5, ..WARM }, 7, Some(2), &[], &[]);
+                assert!(sampler.choose(&mut [odd; 9]).token < 9);
+                assert!(sampler.choose(&mut [1.0, odd, 2.0]).token < 3);
+            }
+        }
+    }
+
+    #[test]
+    fn a_seed_gives_the_same_tokens_again_and_another_one_others() {
+        let tokens = |seed| {
+            let mut sampler = Sampler::new(WARM, seed, None, &[], &[]);
+            (0..50).map(|_| sampler.choose(&mut logits()).token).collect::<Vec<_>>()
+        };
+        assert_eq!(tokens(1), tokens(1));
+        assert_ne!(tokens(1), tokens(2));
+    }
+
+    #[test]
+    fn tokens_that_were_there_become_less_likely() {
+        let sampling = SamplerParams { repetition_penalty: 2.0, ..SamplerParams::default() };
+        let mut sampler = Sampler::new(sampling, 0, None, &[1], &[]);
+        let mut next = || sampler.choose(&mut [0.9, 1.6, 0.5, -0.1]).token;
+        assert_eq!([next(), next(), next()], [0, 1, 1]);
+    }
+
+    #[test]
+    fn what_is_excluded_never_comes_however_likely_it_is() {
+        for sampling in [
+            SamplerParams::default(),
+            WARM,
+            SamplerParams { top_k: 2, ..WARM },
+            SamplerParams { top_p: 0.3, ..WARM },
+        ] {
+            let mut sampler = Sampler::new(sampling, 7, None, &[], &[]);
+            let mut next =
+                || sampler.choose_of(&mut logits(), |logits| logits[..2].fill(f32::NEG_INFINITY)).token;
+            assert!((0..1000).all(|_| next() > 1), "{sampling:?}");
+        }
+    }
+
+    #[test]
+    fn probabilities_are_the_models_own_whatever_is_drawn() {
+        let sampling = SamplerParams { repetition_penalty: 9.0, ..SamplerParams::default() };
+        let mut sampler = Sampler::new(sampling, 0, Some(2), &[1], &[]);
+        let SampledToken { token, logprobs } = sampler.choose(&mut logits());
+        let near = |(_, logprob): (u32, f32), probability: f32| (logprob.exp() - probability).abs() < 1e-5;
+        assert_eq!(logprobs.iter().map(|(token, _)| *token).collect::<Vec<_>>(), [token, 1, 3]);
+        assert!(near(logprobs[1], 0.5) && near(logprobs[2], 0.3), "{logprobs:?}");
+        assert!(near(logprobs[0], [0.15, 0.5, 0.05, 0.3][token as usize]), "{logprobs:?}");
+    }
+
+    #[test]
+    fn who_goes_on_with_an_answer_draws_the_tokens_that_would_have_come() {
+        let sampling = SamplerParams { repetition_penalty: 1.3, ..WARM };
+        let draw = |begun: &[u32], count| {
+            let mut sampler = Sampler::new(sampling, 7, None, &[1], begun);
+            (0..count).map(|_| sampler.choose(&mut logits()).token).collect::<Vec<_>>()
+        };
+        let all = draw(&[], 50);
+        for at in [1, 2, 20] {
+            assert_eq!(draw(&all[..at], 50 - at), all[at..]);
+        }
+    }
+}

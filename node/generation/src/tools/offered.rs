@@ -1,0 +1,75 @@
+//! The tools of a request, and which of them the model is to call.
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+/// Whether a model calls tools.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ToolChoice {
+    /// As it thinks best.
+    #[default]
+    Auto,
+    /// It does not know of them.
+    None,
+    /// At least one, whichever it is.
+    Required,
+    /// This one.
+    Named(String),
+}
+
+/// A tool, as far as it matters here; the chat template has all of it.
+#[derive(Clone, Debug)]
+pub(crate) struct OfferedTool {
+    pub(crate) name: String,
+    /// The schema of its arguments; `None` where it takes none.
+    pub(crate) parameters: Option<Box<RawValue>>,
+}
+
+/// Reads a list of tools. One that has another form is for the template alone.
+pub(crate) fn offered(tools: &RawValue) -> Vec<OfferedTool> {
+    #[derive(Deserialize)]
+    struct Tool<'a> {
+        #[serde(borrow)]
+        function: &'a RawValue,
+    }
+    #[derive(Deserialize)]
+    struct Function {
+        name: String,
+        parameters: Option<Box<RawValue>>,
+    }
+    let tools: Vec<&RawValue> = serde_json::from_str(tools.get()).unwrap_or_default();
+    let tool = |tool: &RawValue| {
+        let Tool { function } = serde_json::from_str(tool.get()).ok()?;
+        let Function { name, parameters } = serde_json::from_str(function.get()).ok()?;
+        Some(OfferedTool { name, parameters })
+    };
+    tools.into_iter().filter_map(tool).collect()
+}
+
+impl ToolChoice {
+    /// Reads a `tool_choice` as OpenAI's clients send it.
+    ///
+    /// # Errors
+    /// What is wrong with it, for the caller.
+    pub fn read(json: &RawValue) -> Result<Self, String> {
+        #[derive(Deserialize)]
+        struct Named {
+            function: Function,
+        }
+        #[derive(Deserialize)]
+        struct Function {
+            name: String,
+        }
+        match json.get() {
+            r#""auto""# => Ok(Self::Auto),
+            r#""none""# => Ok(Self::None),
+            r#""required""# => Ok(Self::Required),
+            other => match serde_json::from_str(other) {
+                Ok(Named { function }) => Ok(Self::Named(function.name)),
+                Err(_) => Err("tool_choice must be auto, none, required, or a tool: \
+                     {\"type\": \"function\", \"function\": {\"name\": \"...\"}}"
+                    .to_owned()),
+            },
+        }
+    }
+}

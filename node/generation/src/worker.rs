@@ -1,0 +1,273 @@
+//! The thread of a model that generates: it alone has the decoder, and waits for no caller.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
+use lineside_node_runtime::backend::{Decoder, Logits, RunError, guarded};
+use lineside_wire::{Fault, FaultCode};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::Instant,
+};
+use tracing::{debug, error};
+
+use crate::{
+    FinishReason,
+    answer_text::{AnswerText, Piece},
+    busy,
+    constraint::Constraint,
+    request::{GeneratedToken, GenerationResult, LikelyToken, Logprobs, Usage},
+    running::SlotPermit,
+    sampling::{SampledToken, Sampler},
+    schedule::{Schedule, SlotRequest, Swap},
+    tokens::TextTokenizer,
+};
+
+/// For how long an idle model keeps what it has read, so that a conversation can go on from there. Then the memory is
+/// given back.
+const KEPT_FOR: Duration = Duration::from_secs(60);
+
+/// A request on its way to the thread.
+pub(super) struct Order {
+    pub(super) wish: SlotRequest,
+    pub(super) answer: Answer,
+}
+
+/// What belongs to a request while it waits and runs.
+pub(super) struct Answer {
+    pub(super) sampler: Sampler,
+    /// Where it keeps to a form.
+    pub(super) constraint: Option<Constraint>,
+    pub(super) text: AnswerText,
+    pub(super) usage: Usage,
+    pub(super) tokens_max: usize,
+    /// Has room for the whole answer.
+    pub(super) tokens: mpsc::Sender<GeneratedToken>,
+    pub(super) outcome: oneshot::Sender<Result<GenerationResult, Fault>>,
+    /// The slots that there is no room for beside it, in the node's load.
+    pub(super) _displaced: SlotPermit,
+}
+
+pub(super) struct Worker {
+    pub(super) decoder: Box<dyn Decoder>,
+    pub(super) tokenizer: Arc<TextTokenizer>,
+    pub(super) end_tokens: Vec<u32>,
+    pub(super) schedule: Schedule,
+    pub(super) answers: HashMap<u64, Answer>,
+    pub(super) orders: Receiver<Order>,
+    /// Set when nothing more is to be run.
+    pub(super) closing: Arc<AtomicBool>,
+}
+
+/// How an answer goes on.
+enum Next {
+    Token(u32),
+    Over(Result<FinishReason, Fault>),
+}
+
+impl Worker {
+    /// Works until nobody can send requests any more and those that came are answered.
+    pub(super) fn run(mut self) {
+        while self.take_orders() {
+            self.drop_abandoned();
+            self.prefill();
+            self.step();
+        }
+        let Self { decoder, orders, .. } = self;
+        drop(decoder);
+        // A channel keeps what is in it until both its ends are gone: whoever comes now would wait for that.
+        for Order { answer, .. } in orders {
+            drop(answer.outcome.send(Err(closing())));
+        }
+    }
+
+    /// Takes new requests in; waits for one where there is nothing to do. `false` at the end.
+    fn take_orders(&mut self) -> bool {
+        loop {
+            if self.closing.load(Ordering::Acquire) {
+                let ids: Vec<u64> = self.answers.keys().copied().collect();
+                ids.into_iter().for_each(|id| self.end(id, Err(closing())));
+                return false;
+            }
+            let order = if self.schedule.is_idle() { self.rest() } else { self.orders.try_recv() };
+            match order {
+                Ok(order) => self.offer(order),
+                Err(TryRecvError::Empty) => return true,
+                Err(TryRecvError::Disconnected) => return !self.schedule.is_idle(),
+            }
+        }
+    }
+
+    /// Waits for a request, without the memory of earlier ones where that takes long.
+    fn rest(&mut self) -> Result<Order, TryRecvError> {
+        if self.schedule.keeps() {
+            match self.orders.recv_timeout(KEPT_FOR) {
+                Ok(order) => return Ok(order),
+                Err(RecvTimeoutError::Timeout) => {
+                    self.schedule.forget();
+                    self.decoder.release();
+                }
+                Err(RecvTimeoutError::Disconnected) => return Err(TryRecvError::Disconnected),
+            }
+        }
+        self.orders.recv().map_err(|_| TryRecvError::Disconnected)
+    }
+
+    fn offer(&mut self, Order { wish, answer }: Order) {
+        let id = wish.id;
+        match self.schedule.offer(wish) {
+            Ok(()) => drop(self.answers.insert(id, answer)),
+            Err(_) => {
+                drop(answer.outcome.send(Err(busy())));
+            }
+        }
+    }
+
+    /// Callers that went away make room.
+    fn drop_abandoned(&mut self) {
+        let abandoned = self.answers.iter().filter(|(_, answer)| answer.outcome.is_closed());
+        let abandoned: Vec<u64> = abandoned.map(|(id, _)| *id).collect();
+        for id in abandoned {
+            self.answers.remove(&id);
+            let swap = self.schedule.end(id);
+            self.swap(swap);
+        }
+    }
+
+    /// Reads a chunk of one prompt.
+    fn prefill(&mut self) {
+        if let Some(resize) = self.schedule.make_room() {
+            self.decoder.resize(&resize);
+        }
+        let Some(chunk) = self.schedule.next_chunk() else { return };
+        let begun = Instant::now();
+        match run(|| self.decoder.prefill(chunk.slot, chunk.past, &chunk.tokens)) {
+            Ok(mut logits) => {
+                self.schedule.was_read(&chunk, begun.elapsed());
+                if !chunk.is_last {
+                    return;
+                }
+                let known = self.schedule.known(chunk.id);
+                if let Some(answer) = self.answers.get_mut(&chunk.id) {
+                    answer.usage.cached_tokens = known.min(answer.usage.prompt_tokens);
+                }
+                match logits.slots().next().map(|logits| self.next(chunk.id, logits)) {
+                    Some(Next::Token(token)) => {
+                        let swap = self.schedule.begin(chunk.id, token);
+                        self.swap(swap);
+                    }
+                    Some(Next::Over(outcome)) => self.end(chunk.id, outcome),
+                    None => self.end(chunk.id, Err(failed("the model gave no logits"))),
+                }
+            }
+            Err(fault) => self.end(chunk.id, Err(fault)),
+        }
+    }
+
+    /// One token for each text that is being written.
+    fn step(&mut self) {
+        let (ids, next): (Vec<u64>, Vec<_>) = self.schedule.step().into_iter().unzip();
+        if ids.is_empty() {
+            return;
+        }
+        match run(|| self.decoder.step(&next)) {
+            Ok(mut logits) => {
+                self.schedule.was_stepped();
+                for (id, logits) in ids.into_iter().zip(logits.slots()) {
+                    match self.next(id, logits) {
+                        Next::Token(token) => self.schedule.answer(id, token),
+                        Next::Over(outcome) => self.end(id, outcome),
+                    }
+                }
+            }
+            Err(fault) => {
+                error!(%fault, texts = ids.len(), "a step of generating text failed");
+                ids.into_iter().for_each(|id| self.end(id, Err(fault.clone())));
+                self.schedule.forget();
+            }
+        }
+    }
+
+    /// Chooses the next token of an answer, and sends it.
+    fn next(&mut self, id: u64, logits: &mut [f32]) -> Next {
+        let Some(answer) = self.answers.get_mut(&id) else { return Next::Over(Ok(FinishReason::Stop)) };
+        let chosen = match &mut answer.constraint {
+            None => answer.sampler.choose(logits),
+            Some(constraint) => match constraint.choose(&mut answer.sampler, logits) {
+                Ok(chosen) => chosen,
+                Err(fault) => return Next::Over(Err(fault)),
+            },
+        };
+        let SampledToken { token, logprobs } = chosen;
+        answer.usage.completion_tokens += 1;
+        if self.end_tokens.contains(&token) {
+            return Next::Over(Ok(FinishReason::Stop));
+        }
+        let Piece { text, tool_calls, is_over } = answer.text.push(token, &self.tokenizer);
+        let is_complete = answer.constraint.as_ref().is_some_and(Constraint::is_complete);
+        let logprobs = told(&logprobs, &self.tokenizer);
+        match answer.tokens.try_send(GeneratedToken { token, text, logprobs, tool_calls }) {
+            Ok(()) if is_over || is_complete => Next::Over(Ok(FinishReason::Stop)),
+            Ok(()) if answer.usage.completion_tokens == answer.tokens_max => {
+                Next::Over(Ok(FinishReason::Length))
+            }
+            Ok(()) => Next::Token(token),
+            // Found by `drop_abandoned`, if not here.
+            Err(_) => Next::Over(Ok(FinishReason::Stop)),
+        }
+    }
+
+    /// Ends a request, and tells its caller.
+    fn end(&mut self, id: u64, outcome: Result<FinishReason, Fault>) {
+        let swap = self.schedule.end(id);
+        self.swap(swap);
+        let Some(mut answer) = self.answers.remove(&id) else { return };
+        let finished = outcome.map(|reason| answer.text.finish(reason, answer.usage, &self.tokenizer));
+        if answer.outcome.send(finished).is_err() {
+            debug!("the caller of a text went away before its end");
+        }
+    }
+
+    fn swap(&mut self, swap: Option<Swap>) {
+        if let Some(Swap { one, other, tokens }) = swap {
+            self.decoder.swap(one, other, tokens);
+        }
+    }
+}
+
+/// Probabilities with the texts of their tokens.
+fn told(logprobs: &[(u32, f32)], tokenizer: &TextTokenizer) -> Option<Logprobs> {
+    let token = |(token, logprob): &(u32, f32)| LikelyToken {
+        token: *token,
+        text: tokenizer.piece(*token),
+        bytes: tokenizer.part_of_letter(*token),
+        logprob: *logprob,
+    };
+    let (chosen, likeliest) = logprobs.split_first()?;
+    Some(Logprobs { chosen: token(chosen), likeliest: likeliest.iter().map(token).collect() })
+}
+
+/// Runs the model.
+fn run(work: impl FnOnce() -> Result<Logits, RunError>) -> Result<Logits, Fault> {
+    match guarded(work) {
+        Ok(Ok(logits)) => Ok(logits),
+        Ok(Err(RunError::Stopped)) => Err(closing()),
+        Ok(Err(error)) => Err(failed(&error.to_string())),
+        Err(panic) => Err(Fault::new(FaultCode::Internal, format!("the engine panicked: {panic}"))),
+    }
+}
+
+fn failed(reason: &str) -> Fault {
+    Fault::new(FaultCode::InferenceFailed, format!("the model failed on this text: {reason}"))
+}
+
+fn closing() -> Fault {
+    Fault::new(FaultCode::ModelUnavailable, "the model is being unloaded")
+}

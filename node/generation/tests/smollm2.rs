@@ -1,0 +1,137 @@
+//! A real language model: SmolLM2-135M-Instruct, which `just models smollm2` makes.
+
+#![expect(clippy::unwrap_used, clippy::print_stdout, reason = "in a test a panic is the report")]
+
+use std::{path::PathBuf, sync::OnceLock};
+
+use lineside_node_generation::{
+    ChatMessage, FinishReason, GenerateRequest, GeneratedToken, Generation, GenerationResult, Generator,
+    GeneratorConfig, Prompt, TemplateOptions,
+};
+use lineside_node_runtime::library;
+
+/// The model; `None` where it was not fetched, which continuous integration has to do.
+fn load() -> Option<Generator> {
+    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../models/real/smollm2/1");
+    if !folder.join("model.onnx").is_file() {
+        assert!(std::env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{} is missing", folder.display());
+        println!("not run: `just models smollm2` makes the model");
+        return None;
+    }
+    let library = library::ensure(None, &mut |line| println!("{line}")).unwrap().path;
+    Some(Generator::open(&folder, &GeneratorConfig::new(library)).unwrap_or_else(|error| panic!("{error}")))
+}
+
+/// The same, loaded once for all tests.
+fn model() -> Option<&'static Generator> {
+    static MODEL: OnceLock<Option<Generator>> = OnceLock::new();
+    MODEL.get_or_init(load).as_ref()
+}
+
+fn chat(question: &str) -> Prompt {
+    Prompt::Chat {
+        messages: vec![ChatMessage::new("user", question)],
+        tools: None,
+        template_options: TemplateOptions::new(),
+    }
+}
+
+fn ask(model: &Generator, prompt: Prompt, max_tokens: usize) -> Generation {
+    let request = GenerateRequest { prompt, max_tokens: Some(max_tokens), ..GenerateRequest::default() };
+    model.generate(request).unwrap()
+}
+
+async fn all(mut answer: Generation) -> (Vec<GeneratedToken>, GenerationResult) {
+    let mut tokens = Vec::new();
+    while let Some(token) = answer.next().await {
+        tokens.push(token);
+    }
+    (tokens, answer.finish().await.unwrap())
+}
+
+/// What Python's ONNX Runtime gives for this prompt, the likeliest token each time. None of them is a near thing: the next
+/// one is 1.0 behind at least.
+const COUNTED: [u32; 24] =
+    [37, 30, 216, 37, 198, 38, 30, 216, 38, 198, 39, 30, 216, 39, 198, 40, 30, 216, 40, 198, 41, 30, 216, 41];
+
+#[tokio::test]
+async fn the_tokens_are_those_of_a_reference_run() {
+    let Some(model) = model() else { return };
+    let prompt = Prompt::Text("1. 1\n2. 2\n3. 3\n4. 4\n".to_owned());
+    let request =
+        GenerateRequest { prompt, max_tokens: Some(24), logprobs: Some(2), ..GenerateRequest::default() };
+    let (tokens, finished) = all(model.generate(request).unwrap()).await;
+    assert_eq!(tokens.iter().map(|token| token.token).collect::<Vec<_>>(), COUNTED);
+    let text: String = tokens.iter().map(|token| token.text.as_str()).collect();
+    assert_eq!(text + &finished.text, "5. 5\n6. 6\n7. 7\n8. 8\n9. 9");
+    assert_eq!((finished.reason, finished.usage.prompt_tokens), (FinishReason::Length, 20));
+    let told = tokens[0].logprobs.as_ref().unwrap();
+    assert!((told.chosen.logprob + 0.123).abs() < 0.1 && told.chosen.text == "5", "{told:?}");
+    assert_eq!((told.likeliest.len(), &told.likeliest[0]), (2, &told.chosen));
+}
+
+#[tokio::test]
+async fn a_text_is_the_same_to_the_last_bit_whoever_else_is_served() {
+    let (Some(model), Some(alone)) = (model(), load()) else { return };
+    let questions = [
+        "Why do ball bearings wear out?".to_owned(),
+        "List three colours.".to_owned(),
+        format!("Sum this up: {}", "The weld of part seven is late. ".repeat(24)),
+        "Say hello.".to_owned(),
+        "Count from one to ten.".to_owned(),
+    ];
+    let ask = |model: &Generator, question: &str| {
+        let prompt = chat(question);
+        let request =
+            GenerateRequest { prompt, max_tokens: Some(24), logprobs: Some(5), ..GenerateRequest::default() };
+        model.generate(request).unwrap()
+    };
+    // Each joins while those before it are being written, and its prompt is read in small pieces.
+    let mut together = Vec::new();
+    for question in &questions {
+        let mut answer = ask(model, question);
+        together.push((answer.next().await.unwrap(), answer));
+    }
+    let mut written = Vec::new();
+    for (first, answer) in together {
+        written.push([vec![first], all(answer).await.0].concat());
+    }
+    for (question, written) in questions.iter().zip(written) {
+        for how in ["read whole", "kept from before"] {
+            assert_eq!(all(ask(&alone, question)).await.0, written, "{question}, {how}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_next_question_of_a_conversation_is_answered_from_where_it_stands() {
+    let Some(model) = model() else { return };
+    let first = "How warm may the gearbox of the third press become before somebody has to look at it?";
+    let (answer, finished) = all(ask(model, chat(first), 12)).await;
+    let answer: String = answer.iter().map(|token| token.text.as_str()).collect();
+    let messages = vec![
+        ChatMessage::new("user", first),
+        ChatMessage::new("assistant", answer + &finished.text),
+        ChatMessage::new("user", "And the motor?"),
+    ];
+    let (_, second) =
+        all(ask(model, Prompt::Chat { messages, tools: None, template_options: TemplateOptions::new() }, 4))
+            .await;
+    let known = finished.usage.prompt_tokens;
+    assert!(second.usage.cached_tokens >= known, "{:?} after {:?}", second.usage, finished.usage);
+}
+
+#[tokio::test]
+async fn what_the_template_or_the_context_refuses_is_told_to_the_caller() {
+    let Some(model) = model() else { return };
+    let long = GenerateRequest { prompt: chat(&"weld ".repeat(3000)), ..GenerateRequest::default() };
+    let fault = model.generate(long).unwrap().finish().await.unwrap_err();
+    assert!(fault.message.contains("the model's context ends at 2048"), "{fault}");
+    let robot = Prompt::Chat {
+        messages: vec![ChatMessage::new("robot", "x")],
+        tools: None,
+        template_options: TemplateOptions::new(),
+    };
+    let fault = model.generate(GenerateRequest { prompt: robot, ..GenerateRequest::default() }).unwrap_err();
+    assert!(fault.message.contains("\"robot\" is no role"), "{fault}");
+}

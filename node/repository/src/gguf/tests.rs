@@ -1,0 +1,206 @@
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use tempfile::TempDir;
+
+use super::{blocks::BlockFormat, *};
+use crate::{foreign::is_gguf, language_model::folder_of};
+
+/// A model of the Llama family that says the alphabet, with weights in `Q8_0`.
+const SPELL: &[u8] = include_bytes!("../../../../models/test/spell/spell.gguf");
+
+struct Home(TempDir);
+
+impl Home {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn put(&self, bytes: &[u8]) -> PathBuf {
+        let path = self.0.path().join("spell.gguf");
+        fs::write(&path, bytes).unwrap();
+        path
+    }
+
+    fn cache(&self) -> PathBuf {
+        self.0.path().join("cache")
+    }
+
+    fn kept(&self) -> usize {
+        fs::read_dir(self.cache().join("gguf")).unwrap().count()
+    }
+}
+
+/// The file with a text in the place of another one of the same length.
+fn changed(from: &str, to: &str) -> Vec<u8> {
+    assert_eq!(from.len(), to.len());
+    let at = SPELL.windows(from.len()).position(|part| part == from.as_bytes()).unwrap();
+    [&SPELL[..at], to.as_bytes(), &SPELL[at + from.len()..]].concat()
+}
+
+fn refused(bytes: &[u8]) -> String {
+    refusal(bytes).expect("the file is refused")
+}
+
+#[test]
+fn a_file_says_what_it_holds_before_it_is_loaded() {
+    let home = Home::new();
+    let facts = look(&home.put(SPELL)).unwrap();
+    assert_eq!((facts.family.as_str(), facts.quantization.as_str(), facts.context), ("llama", "Q8_0", 2048));
+    assert!(
+        facts.to_string().starts_with(
+            "of the family llama in Q8_0, with a context of 2048 tokens; its weights take 1 MiB"
+        )
+    );
+    assert!(is_gguf("Spell.GGUF") && !is_gguf(".gguf") && !is_gguf("gguf"));
+}
+
+#[test]
+fn what_is_not_served_is_refused_by_name() {
+    for (from, to, reason) in [
+        (
+            "llama",
+            "bloom",
+            "files of the family bloom are not supported; a folder of ONNX is: docs/guides/language-models.md",
+        ),
+        ("gpt-2", "gpt-9", "in the way \"gpt-9\""),
+        ("gpt2", "bert", "of the kind \"bert\""),
+        ("blk.0.ffn_up.weight", "blk.0.ffn_up.height", "no tensor blk.0.ffn_up.weight"),
+        ("GGUF", "GGML", "does not begin as a GGUF file"),
+    ] {
+        let told = refused(&changed(from, to));
+        assert!(told.contains(reason), "{told}");
+    }
+}
+
+#[test]
+fn a_file_that_was_cut_off_is_told_so_wherever_it_ends() {
+    assert_eq!(refusal(SPELL), None);
+    for end in (0..SPELL.len()).step_by(61) {
+        let told = refused(&SPELL[..end]);
+        assert!(told.contains("copy it again"), "{end}: {told}");
+    }
+    assert!(refused(&SPELL[..SPELL.len() - 100]).contains("is it still being copied?"));
+}
+
+#[test]
+fn what_a_file_announces_takes_no_memory() {
+    let head = |tensors: u64, entries: u64, rest: &[u8]| {
+        [b"GGUF\x03\0\0\0", &tensors.to_le_bytes()[..], &entries.to_le_bytes(), rest].concat()
+    };
+    let huge = (1_u64 << 60).to_le_bytes();
+    let list = |kind: u8| [&[1, 0, 0, 0, 0, 0, 0, 0, b'k', 9, 0, 0, 0, kind, 0, 0, 0][..], &huge].concat();
+    for bytes in [
+        head(u64::MAX, 0, &[]),
+        head(0, u64::MAX, &[]),
+        head(0, 1, &huge),
+        head(0, 1, &list(0)),
+        head(0, 1, &list(8)),
+    ] {
+        assert!(refused(&bytes).contains("the file is damaged"), "{}", refused(&bytes));
+    }
+}
+
+#[test]
+fn a_vocabulary_with_endless_merges_is_refused() {
+    let text = |text: &str| [&(text.len() as u64).to_le_bytes()[..], text.as_bytes()].concat();
+    let list = |key: &str, kind: u32, items: &[Vec<u8>]| {
+        let count = (items.len() as u64).to_le_bytes();
+        [&text(key)[..], &9_u32.to_le_bytes(), &kind.to_le_bytes(), &count, &items.concat()].concat()
+    };
+    // Each of the long ones can be joined in 63 ways.
+    let tokens: Vec<_> = (1..=35_000).map(|letters| text(&"a".repeat(letters.min(64)))).collect();
+    let scores = vec![vec![0; 4]; tokens.len()];
+    let bytes = [
+        &b"GGUF\x03\0\0\0"[..],
+        &0_u64.to_le_bytes(),
+        &3_u64.to_le_bytes(),
+        &text("tokenizer.ggml.model"),
+        &8_u32.to_le_bytes(),
+        &text("llama"),
+        &list("tokenizer.ggml.tokens", 8, &tokens),
+        &list("tokenizer.ggml.scores", 6, &scores),
+    ]
+    .concat();
+    let header = Header::parse(&bytes[..], bytes.len() as u64).unwrap();
+    let told = tokenizer::files(&header.metadata, 35_000).unwrap_err().to_string();
+    assert!(told.contains("more than 2097152 merges"), "{told}");
+}
+
+/// The numbers of a block whose bytes count up by 37, weighted by their places, as llama.cpp's package for Python gives them.
+#[test]
+fn blocks_are_read_as_llama_cpp_reads_them() {
+    for (format, scales, expected) in [
+        (BlockFormat::Q4_0, &[0][..], -51.7874),
+        (BlockFormat::Q4_1, &[0, 2], 424.5963),
+        (BlockFormat::Q5_0, &[0], 11.1973),
+        (BlockFormat::Q5_1, &[0, 2], 816.3007),
+        (BlockFormat::Q8_0, &[0], -807.8027),
+        (BlockFormat::Q2K, &[80, 82], 24_307.064_2),
+        (BlockFormat::Q3K, &[108], 17_710.175_2),
+        (BlockFormat::Q4K, &[0, 2], 757_099.116_2),
+        (BlockFormat::Q5K, &[0, 2], 1_602_353.504_9),
+        (BlockFormat::Q6K, &[208], 78_422.849_1),
+        (BlockFormat::Iq4Nl, &[0], -691.7311),
+        (BlockFormat::Iq4Xs, &[0], -209_062.346_9),
+    ] {
+        let mut block: Vec<u8> = (0..format.bytes()).map(|at| (at * 37 + 11) as u8).collect();
+        for (at, scale) in scales.iter().zip([0.1, 0.05]) {
+            block[*at..at + 2].copy_from_slice(&half::f16::from_f32(scale).to_le_bytes());
+        }
+        let mut values = Vec::new();
+        format.read(&block, &mut values);
+        let weighted: f64 =
+            values.iter().zip(1..).map(|(value, place)| f64::from(*value) * f64::from(place)).sum();
+        assert_eq!(values.len() as u64, format.values());
+        assert!((weighted - expected).abs() < 1e-6 * expected.abs().max(100.0), "{format:?}: {weighted}");
+    }
+}
+
+#[test]
+fn a_graph_is_made_once_again_when_it_is_damaged_and_goes_with_its_file() {
+    let home = Home::new();
+    let (file, cache, hash) = (home.put(SPELL), home.cache(), "5".repeat(64));
+    let made = |path: &Path| fs::metadata(path).unwrap().modified().unwrap();
+    let graph = convert(&file, &hash, Some(&cache)).unwrap().graph;
+    assert_eq!(folder_of(&graph).as_deref(), graph.parent(), "a folder like any other");
+    let first = made(&graph);
+    discard_unused(&cache);
+    assert_eq!(made(&convert(&file, &hash, Some(&cache)).unwrap().graph), first);
+
+    let weights = graph.with_file_name(WEIGHTS);
+    let mut damaged = fs::read(&weights).unwrap();
+    damaged[77] ^= 1;
+    fs::write(&weights, damaged).unwrap();
+    assert_ne!(made(&convert(&file, &hash, Some(&cache)).unwrap().graph), first);
+
+    fs::remove_file(&file).unwrap();
+    discard_unused(&cache);
+    assert_eq!(home.kept(), 0);
+}
+
+#[test]
+fn two_nodes_with_one_cache_may_convert_a_file_at_once() {
+    let home = Home::new();
+    let (file, cache, hash) = (home.put(SPELL), home.cache(), "5".repeat(64));
+    let graph = || convert(&file, &hash, Some(&cache)).unwrap().graph;
+    let (first, second) = std::thread::scope(|scope| {
+        let other = scope.spawn(graph);
+        (graph(), other.join().unwrap())
+    });
+    assert_eq!(first, second);
+    assert!(first.is_file());
+    assert_eq!(home.kept(), 1);
+}
+
+#[test]
+fn without_a_cache_nothing_stays() {
+    let home = Home::new();
+    let converted = convert(&home.put(SPELL), "", None).unwrap();
+    let graph = converted.graph.clone();
+    assert!(graph.is_file());
+    drop(converted);
+    assert!(!graph.exists());
+}

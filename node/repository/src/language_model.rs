@@ -1,0 +1,223 @@
+//! Detects and describes the folder of a language model: one of ONNX Runtime GenAI, or one of Hugging Face.
+//!
+//! | | ONNX Runtime GenAI | Hugging Face |
+//! |---|---|---|
+//! | known by | `genai_config.json` | `config.json` of a causal language model |
+//! | graph | the file that it names | `onnx/model*.onnx`, or the same beside it |
+//! | both | `tokenizer.json`, `tokenizer_config.json`, `chat_template.jinja` | |
+
+mod genai;
+mod hugging_face;
+
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    num::NonZeroU16,
+    path::{Path, PathBuf},
+};
+
+use lineside_disk::text;
+use lineside_wire::Sampling;
+use serde::{Deserialize, de::DeserializeOwned};
+
+use crate::digest::Sha256;
+
+/// Largest file of settings, in bytes: those with thousands of added tokens have two million.
+pub const CONFIG_BYTES_MAX: u64 = 16 << 20;
+
+/// Largest tokenizer, in bytes: three times that of a vocabulary for a hundred languages.
+pub const TOKENIZER_BYTES_MAX: u64 = 64 << 20;
+
+const GENAI: &str = "genai_config.json";
+const CONFIG: &str = "config.json";
+const GENERATION: &str = "generation_config.json";
+pub const TOKENIZER: &str = "tokenizer.json";
+pub const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
+pub const TEMPLATE: &str = "chat_template.jinja";
+
+/// Why a folder cannot generate text; the words are for the person who put it there.
+#[derive(Debug, thiserror::Error)]
+pub enum FolderError {
+    /// It is none of a language model.
+    #[error(
+        "{} is no folder of a language model: it has neither a genai_config.json nor a config.json of one", .0.display()
+    )]
+    NotGenerating(PathBuf),
+    /// A part is not there.
+    #[error("{} is missing: copy the whole folder of the model again", .0.display())]
+    Missing(PathBuf),
+    /// It is as the model was trained, and has no graph.
+    #[error(
+        "{0} holds a language model without an ONNX file: take its GGUF file, or export it with `python -m \
+         onnxruntime_genai.models.builder -i {0} -o NEW-FOLDER -p int4 -e cpu`"
+    )]
+    NotExported(PathBuf),
+    /// A part cannot be read.
+    #[error("{} cannot be read: {reason}", path.display())]
+    Unreadable {
+        /// Which.
+        path: PathBuf,
+        /// Why.
+        reason: String,
+    },
+}
+
+/// A language model as its configuration files describe it.
+pub struct ModelDescription {
+    pub graph: PathBuf,
+    pub names: TensorNames,
+    /// Elements of an attention head.
+    pub head_size: Option<NonZeroU16>,
+    /// Context length, in tokens.
+    pub context: usize,
+    /// Tokens that end a generation.
+    pub end_tokens: Vec<u32>,
+    /// Defaults for the options that a request leaves out.
+    pub sampling: Sampling,
+}
+
+/// What the graph's inputs and outputs are called; `%d` stands for the number of a layer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TensorNames {
+    pub input_ids: String,
+    pub attention_mask: String,
+    pub position_ids: String,
+    pub past_key: String,
+    pub past_value: String,
+    pub logits: String,
+    pub present_key: String,
+    pub present_value: String,
+}
+
+impl Default for TensorNames {
+    /// As the exporters of Hugging Face and ONNX Runtime GenAI name them.
+    fn default() -> Self {
+        Self {
+            input_ids: "input_ids".to_owned(),
+            attention_mask: "attention_mask".to_owned(),
+            position_ids: "position_ids".to_owned(),
+            past_key: "past_key_values.%d.key".to_owned(),
+            past_value: "past_key_values.%d.value".to_owned(),
+            logits: "logits".to_owned(),
+            present_key: "present.%d.key".to_owned(),
+            present_value: "present.%d.value".to_owned(),
+        }
+    }
+}
+
+/// The graph of a language model in a folder, within it; `None` where the folder is of something else. Reads no more than the
+/// small files of settings.
+pub fn graph_in(folder: &Path) -> Option<PathBuf> {
+    let described = describe(folder).ok()?;
+    described.graph.strip_prefix(folder).ok().map(Path::to_owned)
+}
+
+/// The folder of a language model whose graph this is; `None` where it is of something else.
+pub fn folder_of(graph: &Path) -> Option<PathBuf> {
+    let mut above = graph.ancestors().skip(1).take(2);
+    above.find(|folder| graph_in(folder).is_some_and(|of| folder.join(of) == graph)).map(Path::to_owned)
+}
+
+/// What is wrong with a folder that is meant as one of a language model, and in which [`graph_in`] finds none.
+pub(crate) fn defect_in(folder: &Path) -> Option<FolderError> {
+    // Models of all kinds have a `config.json`, and what others write into theirs is no concern here.
+    let is_meant = [GENAI, GENERATION].iter().any(|name| folder.join(name).is_file());
+    describe(folder).err().filter(|error| match error {
+        FolderError::NotGenerating(_) => false,
+        FolderError::Unreadable { .. } => is_meant,
+        FolderError::Missing(_) | FolderError::NotExported(_) => true,
+    })
+}
+
+/// Reads the configuration files of either kind of folder.
+///
+/// # Errors
+/// See [`FolderError`].
+pub fn describe(folder: &Path) -> Result<ModelDescription, FolderError> {
+    if folder.join(GENAI).is_file() {
+        return genai::describe(folder);
+    }
+    hugging_face::describe(folder)
+}
+
+/// The hash of the small files that decide what a text becomes.
+pub fn files_hash(folder: &Path) -> String {
+    let mut hash = Sha256::default();
+    for name in [GENAI, CONFIG, GENERATION, TOKENIZER, TOKENIZER_CONFIG, TEMPLATE] {
+        // One that is not there, or too large to be read, decides nothing.
+        let file = bytes(&folder.join(name), TOKENIZER_BYTES_MAX).unwrap_or_default();
+        hash.update(&(file.len() as u64).to_le_bytes());
+        hash.update(&file);
+    }
+    hash.finish()
+}
+
+/// The sampling defaults in a folder of either kind.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default)]
+struct Search {
+    do_sample: bool,
+    #[serde(flatten)]
+    options: Sampling,
+}
+
+impl Search {
+    fn sampling(self) -> Sampling {
+        let temperature = if self.do_sample { self.options.temperature.unwrap_or(1.0) } else { 0.0 };
+        Sampling { temperature: Some(temperature), seed: None, ..self.options }
+    }
+}
+
+/// A token, several or none.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
+#[serde(untagged)]
+enum Tokens {
+    One(u32),
+    Several(Vec<u32>),
+    #[default]
+    None,
+}
+
+impl Tokens {
+    fn into_vec(self) -> Vec<u32> {
+        match self {
+            Self::One(token) => vec![token],
+            Self::Several(tokens) => tokens,
+            Self::None => Vec::new(),
+        }
+    }
+}
+
+fn bytes(path: &Path, bytes_max: u64) -> Result<Vec<u8>, FolderError> {
+    let unreadable = |reason: String| FolderError::Unreadable { path: path.to_owned(), reason };
+    let file = File::open(path).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => FolderError::Missing(path.to_owned()),
+        _ => unreadable(error.to_string()),
+    })?;
+    let mut bytes = Vec::new();
+    file.take(bytes_max + 1).read_to_end(&mut bytes).map_err(|error| unreadable(error.to_string()))?;
+    if bytes.len() as u64 > bytes_max {
+        return Err(unreadable(format!("it has more than {bytes_max} bytes")));
+    }
+    Ok(bytes)
+}
+
+/// Reads a text file, however it was saved: a mark or a `\r` in a chat template would be tokens of every prompt.
+pub fn read_text(path: &Path, bytes_max: u64) -> Result<String, FolderError> {
+    text::read(bytes(path, bytes_max)?)
+        .map_err(|error| FolderError::Unreadable { path: path.to_owned(), reason: format!("it {error}") })
+}
+
+fn json<T: DeserializeOwned>(path: &Path) -> Result<T, FolderError> {
+    serde_json::from_str(&read_text(path, CONFIG_BYTES_MAX)?)
+        .map_err(|error| FolderError::Unreadable { path: path.to_owned(), reason: error.to_string() })
+}
+
+/// Reads a JSON file that may be missing.
+pub fn optional<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FolderError> {
+    match json(path) {
+        Ok(value) => Ok(Some(value)),
+        Err(FolderError::Missing(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

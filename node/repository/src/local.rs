@@ -1,0 +1,263 @@
+//! What is brought into a cluster: a file or directory on a person's disk, in one of the forms that a repository has, or a
+//! file that comes over the network without a name.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
+};
+
+use lineside_wire::{ModelName, ModelVersion};
+
+use crate::{GGUF_FILE, MODEL_FILE, SETTINGS_FILES, VersionId, listing::read};
+use crate::{
+    foreign::{Foreign, is_gguf, is_model},
+    scan::{head, scan, scan_gguf},
+    settings::{ModelLimits, TaskSchema},
+};
+
+/// A version that can be brought into a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocalVersion {
+    /// What it is called there, where a model can have that name.
+    pub name: Option<ModelName>,
+    /// Its files by the path that each has for every member.
+    pub files: BTreeMap<String, PathBuf>,
+}
+
+fn name_of(path: &Path) -> Option<ModelName> {
+    path.file_name()?.to_str()?.parse().ok()
+}
+
+impl LocalVersion {
+    /// Finds the files of the version at `path`: a model's file, the directory of a version, or that of a model, of which it
+    /// takes the newest version.
+    ///
+    /// # Errors
+    /// There is no model; the text says what is wrong.
+    pub fn find(path: &Path, schema: TaskSchema) -> Result<Self, String> {
+        let unreadable = |error: std::io::Error| format!("{} cannot be read: {error}", path.display());
+        let path = fs::canonicalize(path).map_err(unreadable)?;
+        if path.is_dir() { Self::of_directory(&path, schema) } else { Self::of_file(&path, schema) }
+    }
+
+    fn of_file(path: &Path, schema: TaskSchema) -> Result<Self, String> {
+        let is_of_a_version = path.file_name().is_some_and(|name| name == MODEL_FILE || name == GGUF_FILE);
+        if let Some(version) =
+            path.parent().filter(|_| is_of_a_version).and_then(|version| Self::of_version(version, schema))
+        {
+            return Ok(version);
+        }
+        let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+        let name: Option<ModelName> = stem.parse().ok();
+        let directory = path.parent().unwrap_or(Path::new("."));
+        // Where its name does not tell, as in the caches of programs, its first bytes do.
+        let is_language_model = is_gguf(path) || Foreign::by_bytes(&head(path)) == Some(Foreign::Gguf);
+        let scanned = if is_language_model { scan_gguf(path) } else { scan(path, &ModelLimits::default()) };
+        let scanned = scanned.map_err(|error| error.to_string())?;
+        let model_file = format!("version/{}", if is_language_model { GGUF_FILE } else { MODEL_FILE });
+        // Its settings and labels, as they lie beside it in a repository.
+        let mut files = name
+            .as_ref()
+            .filter(|_| path.extension().is_some_and(|ending| ending == "onnx" || ending == "gguf"))
+            .and_then(|name| in_repository(directory, name, Some(ModelVersion::ONLY), schema))
+            .filter(|files| files.get(&model_file).is_some_and(|model| model == path))
+            .unwrap_or_default();
+        files.insert(model_file, path.to_owned());
+        // Of a file that has another name than its model.
+        for extension in ["onnx.signature", "inherited.onnx.signature"] {
+            let signature = path.with_extension(extension);
+            if signature.is_file() && !files.values().any(|file| *file == signature) {
+                files.insert(format!("version/model.{extension}"), signature);
+            }
+        }
+        for weights in &scanned.external {
+            let place = directory.join(weights);
+            files.retain(|_, file| *file != place);
+            files.insert(format!("version/{}", weights.display()), place);
+        }
+        Ok(Self { name, files })
+    }
+
+    /// `weld/2`: the settings of the model lie above it.
+    fn of_version(path: &Path, schema: TaskSchema) -> Option<Self> {
+        let above = path.parent()?;
+        let version = path.file_name()?.to_str()?.parse::<ModelVersion>().ok()?;
+        let name = name_of(above)?;
+        let files = in_repository(above.parent()?, &name, Some(version), schema)?;
+        Some(Self { name: Some(name), files })
+    }
+
+    fn of_directory(path: &Path, schema: TaskSchema) -> Result<Self, String> {
+        if let Some(version) = Self::of_version(path, schema) {
+            return Ok(version);
+        }
+        let above = path.parent().unwrap_or(path);
+        let name = name_of(path);
+        if let Some(files) = name.as_ref().and_then(|name| in_repository(above, name, None, schema)) {
+            return Ok(Self { name, files });
+        }
+        let mut files = BTreeMap::new();
+        add(&mut files, path, "version/")
+            .map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
+        for beside in SETTINGS_FILES {
+            if let Some(file) = files.remove(&format!("version/{beside}")) {
+                files.insert(beside.to_owned(), file);
+            }
+        }
+        let wanted = format!("version/{MODEL_FILE}");
+        if !files.contains_key(&wanted) {
+            let models: Vec<_> = files.keys().filter(|path| is_model(path)).cloned().collect();
+            let [model] = &models[..] else {
+                let found = models.len();
+                return Err(format!(
+                    "{} holds {found} models, and one is wanted: name its file, or the directory that holds {MODEL_FILE}",
+                    path.display()
+                ));
+            };
+            if !is_gguf(model) {
+                let file = files.remove(model).unwrap_or_default();
+                files.insert(wanted, file);
+            }
+        }
+        Ok(Self { name, files })
+    }
+}
+
+/// The path that a model's only file has for every member, where it came without a name. `head` is its beginning: the first
+/// 512 bytes, or all of a shorter one.
+///
+/// # Errors
+/// It is no model; the text says what it is, and what is expected.
+pub fn received_path(head: &[u8]) -> Result<String, String> {
+    const EXPECTED: &str = "an ONNX file is expected, or a GGUF file of llama.cpp";
+    // A model's own first bytes may be the beginning of a name, which spells what it likes.
+    let is_onnx = matches!(head, [8, 1..=64, ..]);
+    match Foreign::by_bytes(head).filter(|_| !is_onnx) {
+        Some(Foreign::Gguf) => Ok(format!("version/{GGUF_FILE}")),
+        Some(kind) => Err(format!("{EXPECTED}, and this is {kind}")),
+        None if head.is_empty() => Err(format!("{EXPECTED}, and nothing came")),
+        None if is_text(head) => Err(format!("{EXPECTED}, and this is a text")),
+        None => Ok(format!("version/{MODEL_FILE}")),
+    }
+}
+
+/// Whether a file begins as no model can: ONNX has control characters between its first words.
+fn is_text(head: &[u8]) -> bool {
+    !head.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace())
+}
+
+/// The files of a version, or of the newest one, as they lie in a repository; `None` where they do not lie so.
+fn in_repository(
+    repository: &Path,
+    name: &ModelName,
+    version: Option<ModelVersion>,
+    schema: TaskSchema,
+) -> Option<BTreeMap<String, PathBuf>> {
+    let mut scan = read(repository, &BTreeSet::new(), schema).ok()?;
+    let there = scan.of(name);
+    let version = version.or_else(|| there.into_keys().next_back())?;
+    let id = VersionId { name: name.clone(), version };
+    scan.files(&id).ok()?;
+    scan.look_at(name, [version]);
+    Some(scan.version_files(&id)?.files)
+}
+
+/// Adds all files below a directory but hidden ones.
+fn add(files: &mut BTreeMap<String, PathBuf>, directory: &Path, prefix: &str) -> std::io::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        let Some(name) =
+            path.file_name().and_then(|name| name.to_str()).filter(|name| !name.starts_with('.'))
+        else {
+            continue;
+        };
+        let shared = format!("{prefix}{name}");
+        if path.is_dir() {
+            add(files, &path, &format!("{shared}/"))?;
+        } else {
+            files.insert(shared, path);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn put(root: &Path, path: &str) {
+        let path = root.join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "x").unwrap();
+    }
+
+    fn found(path: &Path) -> (String, Vec<String>) {
+        let LocalVersion { name, files } = LocalVersion::find(path, &[]).unwrap();
+        (name.map(|name| name.to_string()).unwrap_or_default(), files.into_keys().collect())
+    }
+
+    #[test]
+    fn a_directory_is_a_model_a_version_or_just_where_the_model_lies() {
+        let home = tempfile::tempdir().unwrap();
+        for file in
+            ["weld/1/model.onnx", "weld/2/model.onnx", "weld/model.toml", "export/net.onnx", "export/w.bin"]
+        {
+            put(home.path(), file);
+        }
+        let files = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+        let weld = ("weld".to_owned(), files(&["model.toml", "version/model.onnx"]));
+        assert_eq!(found(&home.path().join("weld")), weld);
+        assert_eq!(found(&home.path().join("weld/1")), weld);
+        let export = ("export".to_owned(), files(&["version/model.onnx", "version/w.bin"]));
+        assert_eq!(found(&home.path().join("export")), export);
+        put(home.path(), "export/other.onnx");
+        let wrong = LocalVersion::find(&home.path().join("export"), &[]).unwrap_err();
+        assert!(wrong.contains("holds 2 models"), "{wrong}");
+    }
+
+    #[test]
+    fn a_file_comes_with_its_settings_and_what_is_no_model_is_refused() {
+        let models = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../models/repository/add/1/model.onnx");
+        let home = tempfile::tempdir().unwrap();
+        fs::copy(models, home.path().join("press.onnx")).unwrap();
+        put(home.path(), "press.toml");
+        let press = ("press".to_owned(), vec!["model.toml".to_owned(), "version/model.onnx".to_owned()]);
+        assert_eq!(found(&home.path().join("press.onnx")), press);
+        put(home.path(), "weld.onnx");
+        assert!(LocalVersion::find(&home.path().join("weld.onnx"), &[]).is_err());
+    }
+
+    #[test]
+    fn a_language_model_keeps_its_kind_whatever_its_file_is_called() {
+        let models = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../models/test/spell/spell.gguf");
+        let home = tempfile::tempdir().unwrap();
+        for name in ["talk.gguf", "sha256-4f6e", "talk.bin"] {
+            let file = home.path().join(name);
+            fs::copy(&models, &file).unwrap();
+            assert_eq!(found(&file).1, ["version/model.gguf"], "{name}");
+        }
+    }
+
+    #[test]
+    fn what_comes_without_a_name_is_known_by_its_beginning_or_refused_in_words() {
+        assert_eq!(received_path(b"GGUF\x03\0\0\0").unwrap(), "version/model.gguf");
+        for onnx in
+            [&b"\x08\x08\x12\x07pytorch"[..], b"\x08\x08\x12\x09ORTModule", b"\x12\x04mine\x3a\x90\x01"]
+        {
+            assert_eq!(received_path(onnx).unwrap(), "version/model.onnx", "{onnx:?}");
+        }
+        let tar = [&[b'x'; 257][..], b"ustar"].concat();
+        for (other, words) in [
+            (&b"PK\x03\x04\x14\0"[..], "an archive"),
+            (&tar, "an archive"),
+            (b"\x40\0\0\0\0\0\0\0{\"w\":{}}", "weights without their network"),
+            (b"<html>", "a web page"),
+            (b"{\"weights\": [1, 2]}\n", "a text"),
+            (b"", "nothing came"),
+        ] {
+            let refused = received_path(other).unwrap_err();
+            assert!(refused.contains(words) && refused.starts_with("an ONNX file is expected"), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! The walk through a model's messages.
+//!
+//! Knows the numbers of ONNX's fields, and no file but the stream it is given.
+
+use std::io::Read;
+
+use super::{
+    contents::{Body, CONTEXT_BYTES_MAX, FileContents, INPUTS_SEEN, NODES_MAX, Node, operator},
+    reader::{Reader, Span, Stop, Value},
+    rules::MADE_BYTES_MAX,
+    tensor::{NAME_BYTES_MAX, NUMBERS_MAX, Tensor, named},
+};
+
+/// Most tensors in a file, those in attributes too; a node has a few at most.
+const TENSORS_MAX: u64 = 1_000_000;
+
+/// Most functions that a file defines.
+const FUNCTIONS_MAX: usize = 16_384;
+
+/// Most sets of operators that a file names: ONNX's own and Microsoft's are not twenty.
+const OPSETS_MAX: usize = 1024;
+
+/// Longest name of the program that made the model, in characters: it is shown in lists.
+const PRODUCER_CHARS_MAX: usize = 80;
+
+/// Entries of metadata that are kept, and the most bytes of all: the names of 20,000 labels have half of that. What is more
+/// is passed over, since nothing that runs needs it.
+const METADATA_MAX: usize = 64;
+const METADATA_BYTES_MAX: usize = 1 << 20;
+
+/// Paths of an `EPContext` that are looked at: there must be one.
+const CONTEXTS_SEEN: usize = 2;
+
+/// Reads a `ModelProto` of so many bytes.
+pub(super) fn walk<R: Read>(reader: &mut Reader<R>, bytes: u64) -> Result<FileContents, Stop> {
+    let mut walk = Walk { reader, found: FileContents::default() };
+    walk.model(bytes)?;
+    Ok(walk.found)
+}
+
+struct Walk<'r, R> {
+    reader: &'r mut Reader<R>,
+    found: FileContents,
+}
+
+/// An attribute in the reading.
+#[derive(Default)]
+struct Attribute {
+    name: String,
+    int: Option<i64>,
+    ints: Vec<i64>,
+    many_ints: bool,
+    tensor: Option<Tensor>,
+    text: Option<Vec<u8>>,
+    refers: bool,
+}
+
+impl<R: Read> Walk<'_, R> {
+    fn model(&mut self, bytes: u64) -> Result<(), Stop> {
+        let whole = self.reader.whole(bytes);
+        let mut main = Body::default();
+        while let Some((number, value)) = self.reader.field(whole)? {
+            match (number, value) {
+                (1, Value::Number(version)) => self.found.ir_version = version.cast_signed(),
+                (2, Value::Span(span)) => {
+                    let name = self.reader.text(span, NAME_BYTES_MAX, "the name of the model's producer")?;
+                    self.found.producer = crate::clipped(&name, PRODUCER_CHARS_MAX);
+                }
+                (7, Value::Span(span)) => {
+                    self.found.has_graph = true;
+                    self.graph(span, &mut main)?;
+                }
+                (8, Value::Span(span)) => self.opset(span)?,
+                (14, Value::Span(span)) => self.metadata(span)?,
+                (20, Value::Span(span)) => self.training(span, &mut main)?,
+                (25, Value::Span(span)) => self.function(span)?,
+                (_, value) => self.reader.pass(value)?,
+            }
+        }
+        self.found.main = main;
+        Ok(())
+    }
+
+    fn opset(&mut self, span: Span) -> Result<(), Stop> {
+        let mut domain = String::new();
+        let mut version = 0;
+        while let Some((number, value)) = self.reader.field(span)? {
+            match (number, value) {
+                (1, Value::Span(span)) => {
+                    domain = self.reader.text(span, NAME_BYTES_MAX, "the name of a set of operators")?;
+                }
+                (2, Value::Number(number)) => version = number.cast_signed(),
+                (_, value) => self.reader.pass(value)?,
+            }
+        }
+        if domain.is_empty() {
+            "ai.onnx".clone_into(&mut domain);
+        }
+        if self.found.opsets.len() >= OPSETS_MAX {
+            return Err(Stop::Rule(format!("the model names more than {OPSETS_MAX} sets of operators")));
+        }
+        self.found.opsets.insert(domain, version);
+        Ok(())
+    }
+
+    fn metadata(&mut self, span: Span) -> Result<(), Stop> {
+        let mut key = Vec::new();
+        let mut text = Vec::new();
+        while let Some((number, value)) = self.reader.field(span)? {
+            match (number, value) {
+                (1, Value::Span(span)) => key = self.reader.head(span, METADATA_BYTES_MAX)?,
+                (2, Value::Span(span)) => text = self.reader.head(span, METADATA_BYTES_MAX)?,
+                (_, value) => self.reader.pass(value)?,
+            }
+        }
+        let known = &self.found.metadata;
+        let bytes: usize = known.iter().map(|(key, text)| key.len() + text.len()).sum();
+        let fits = known.len() < METADATA_MAX && bytes + key.len() + text.len() < METADATA_BYTES_MAX;
+        if let (true, Ok(key), Ok(text)) = (fits, String::from_utf8(key), String::from_utf8(text)) {
+            self.found.metadata.insert(key, text);
+        }
+        Ok(())
+    }
+
+    fn training(&mut self, span: Span, body: &mut Body) -> Result<(), Stop> {
+        while let Some((number, value)) = self.reader.field(span)? {
+            match (number, value) {
+                (1 | 2, Value::Span(span)) => self.graph(span, body)?,
+                (_, value) => self.reader.pass(value)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn function(&mut self, span: Span) -> Result<(), Stop> {
+        let mut name = String::new();
+        let mut domain = String::new();
+        let mut body = Body::default();
+        while let Some((number, value)) = self.reader.field(span)? {
+            match (number, value) {
+                (1, Value::Span(span)) => {
+                    name = self.reader.text(span, NAME_BYTES_MAX, "the name of a function")?;
+                }
+                (10, Value::Span(span)) => {
+                    domain = self.reader.text(span, NAME_BYTES_MAX, "the domain of a function")?;
+                }
+                (7, Value::Span(span)) => self.node(span, &mut body)?,
+                // Its attributes' defaults.
+                (11, Value::Span(span)) => drop(self.attribute(span, &mut body)?),
+                (_, value) => self.reader.pass(value)?,
+            }
+        }
+        if self.found.functions.len() >= FUNCTIONS_MAX {
+            return Err(Stop::Rule(format!("the model defines more than {FUNCTIONS_MAX} functions")));
+        }
+        // Two of one name differ in their `overload`: either may be meant.
+        let of_name = self.found.functions.entry(operator(&domain, &name)).or_default();
+        of_name.nodes += body.nodes;
+        for (call, count) in body.calls {
+            *of_name.calls.entry(call).or_default() += count;
+        }
+        Ok(())
+    }
+
+    fn graph(&mut self, span: Span, body: &mut Body) -> Result<(), Stop> {
+        while let Some((number, value)) = self.reader.field(span)? {
+            match (number, value) {
+                (1, Value::Span(span)) => self.node(span, body)?,
+                (5, Value::Span(span)) => {
+                    let tensor = self.tensor(span)?;
+                    if let Some(numbers) = tensor.small() {
+                        self.found.constant(named(&tensor.name), &numbers);
+                    }
+                }
+                (15, Value::Span(span)) => self.sparse(span)?,
+                (_, value) => self.reader.pass(value)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn tensor(&mut self, span: Span) -> Result<Tensor, Stop> {
+        self.found.tensors += 1;
+        if self.found.tensors > TENSORS_MAX {
+            return Err(Stop::Rule(format!("the model holds more than {TENSORS_MAX} tensors")));
+        }
+        let tensor = Tensor::read(self.reader, span)?;
+        self.found.weight_bytes = self.found.weight_bytes.saturating_add(tensor.bytes());
+        if let Some(external) = tensor.check()? {
+            self.found.want(external)?;
+        }
+        Ok(tensor)
+    }
+
+    /// Reads a `SparseTensorProto`, which ONNX Runtime writes out when it loads it.
+    fn sparse(&mut self, span: Span) -> Result<(), Stop> {
+        let mut elements = 1_u64;
+        let mut bits = 8;
+        while let Some((number, value)) = self.reader.field(span)? {
+            match (number, value) {
+                (1, Value::Span(span)) => bits = self.tensor(span)?.bits().max(8),
+                (2, Value::Span(span)) => drop(self.tensor(span)?),
+                (3, Value::Number(dim)) => elements = elements.saturating_mul(dim),
+                (3, Value::Span(span)) => {
+                    let (count, dims) = self.reader.numbers(span, NUMBERS_MAX)?;
+                    if dims.len() as u64 != count {
+                        return Err(Stop::Rule(format!(
+                            "a sparse tensor has more than {NUMBERS_MAX} dimensions"
+                        )));
+                    }
+                    let dims = dims.into_iter().map(i64::cast_unsigned);
+                    elements = dims.fold(elements, u64::saturating_mul);
+                }
+                (_, value) => self.reader.pass(value)?,
+            }
+        }
+        let bytes = elements.saturating_mul(bits / 8);
+        self.found.sparse_bytes = self.found.sparse_bytes.saturating_add(bytes);
+        if self.found.sparse_bytes <= MADE_BYTES_MAX {
+            Ok(())
+        } else {
+            Err(Stop::Rule(format!(
+                "the model's sparse tensors have more than {MADE_BYTES_MAX} bytes when they are written out, as ONNX \
+                 Runtime does: export the model with smaller ones"
+            )))
+        }
+    }
+
+    fn node(&mut self, span: Span, body: &mut Body) -> Result<(), Stop> {
+        self.found.nodes += 1;
+        body.nodes += 1;
+        if self.found.nodes > NODES_MAX {
+            return Err(Stop::Rule(format!("the model has more than {NODES_MAX} nodes")));
+        }
+        let mut node = Node::default();
+        while let Some((number, value)) = self.reader.field(span)? {
+            match (number, value) {
+                (1, Value::Span(span)) if node.inputs.len() < INPUTS_SEEN => {
+                    node.inputs.push(self.name_of_value(span)?);
+                }
+                (2, Value::Span(span)) if node.output.is_none() => {
+                    node.output = Some(self.name_of_value(span)?);
+                }
+                (4, Value::Span(span)) => {
+                    node.operator = self.reader.text(span, NAME_BYTES_MAX, "the name of an operator")?;
+                }
+                (5, Value::Span(span)) => {
+                    let attribute = self.attribute(span, body)?;
+                    node.take(attribute);
+                }
+                (7, Value::Span(span)) => {
+                    node.domain = self.reader.text(span, NAME_BYTES_MAX, "the domain of an operator")?;
+                }
+                (_, value) => self.reader.pass(value)?,
+            }
+        }
+        *body.calls.entry(operator(&node.domain, &node.operator)).or_default() += 1;
+        self.found.note(node)
+    }
+
+    fn name_of_value(&mut self, span: Span) -> Result<u64, Stop> {
+        let name = self.reader.text(span, NAME_BYTES_MAX, "the name of a node's input or output")?;
+        Ok(named(&name))
+    }
+
+    fn attribute(&mut self, span: Span, body: &mut Body) -> Result<Attribute, Stop> {
+        let mut attribute = Attribute::default();
+        while let Some((number, value)) = self.reader.field(span)? {
+            match (number, value) {
+                (1, Value::Span(span)) => {
+                    attribute.name = self.reader.text(span, NAME_BYTES_MAX, "the name of an attribute")?;
+                }
+                (3, Value::Number(int)) => attribute.int = Some(int.cast_signed()),
+                (4, Value::Span(span)) => {
+                    attribute.text = Some(self.reader.head(span, CONTEXT_BYTES_MAX + 1)?);
+                }
+                (5, Value::Span(span)) => attribute.tensor = Some(self.tensor(span)?),
+                (10, Value::Span(span)) => drop(self.tensor(span)?),
+                (6 | 11, Value::Span(span)) => self.graph(span, body)?,
+                (8, Value::Number(int)) => attribute.ints(1, &[int.cast_signed()]),
+                (8, Value::Span(span)) => {
+                    let (count, first) = self.reader.numbers(span, NUMBERS_MAX)?;
+                    attribute.ints(count, &first);
+                }
+                (21, value) => {
+                    attribute.refers = true;
+                    self.reader.pass(value)?;
+                }
+                (22 | 23, Value::Span(span)) => self.sparse(span)?,
+                (_, value) => self.reader.pass(value)?,
+            }
+        }
+        Ok(attribute)
+    }
+}
+
+impl Attribute {
+    fn ints(&mut self, count: u64, first: &[i64]) {
+        self.ints.extend_from_slice(first);
+        self.many_ints |= (first.len() as u64) < count || self.ints.len() > NUMBERS_MAX;
+        self.ints.truncate(NUMBERS_MAX);
+    }
+}
+
+impl Node {
+    fn take(&mut self, attribute: Attribute) {
+        self.refers |= attribute.refers;
+        match attribute.name.as_str() {
+            "value" => self.value = attribute.tensor,
+            "value_ints" | "shape" if !attribute.many_ints => self.ints = Some(attribute.ints),
+            "value_int" => self.ints = attribute.int.map(|int| vec![int]),
+            // Several are one too many; which of them counts is the reader's choice.
+            "ep_cache_context" if self.contexts.len() < CONTEXTS_SEEN => self.contexts.extend(attribute.text),
+            "embed_mode" => self.lies_apart |= attribute.int == Some(0),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! How a new version takes over from the one before: the key `rollout`, as `"10%, 50%, 100%"`.
+
+use std::{fmt, time::Duration};
+
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{self, IntoDeserializer as _},
+};
+
+use super::Span;
+
+/// How long a step takes that says nothing of it: some hundred parts of a line, and a person still looks.
+const STEP_TIME: Duration = Duration::from_secs(5 * 60);
+
+/// Most steps: a tenth more each time.
+const STEPS_MAX: usize = 16;
+
+/// The steps, in their order. Without any, a new version takes over at once.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RolloutSteps(Vec<RolloutStep>);
+
+/// One of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RolloutStep {
+    /// What the new version gets.
+    pub share: RolloutShare,
+    /// For how long, at least.
+    pub time: Duration,
+}
+
+/// What a new version gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RolloutShare {
+    /// Copies of calls that the old one answers.
+    Shadow,
+    /// So many of a hundred calls.
+    Percent(u8),
+}
+
+impl RolloutSteps {
+    pub fn as_slice(&self) -> &[RolloutStep] {
+        &self.0
+    }
+
+    fn parse(text: &str) -> Result<Self, String> {
+        let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
+        let steps: Vec<_> = parts.map(step).collect::<Result<_, _>>()?;
+        if steps.len() > STEPS_MAX {
+            return Err(format!("{} steps are more than the {STEPS_MAX} that there can be", steps.len()));
+        }
+        if !steps.is_sorted_by(|before, after| before.share < after.share) {
+            return Err(
+                "each step gets more than the one before: write \"shadow, 10%, 50%, 100%\"".to_owned()
+            );
+        }
+        Ok(Self(steps))
+    }
+}
+
+fn step(text: &str) -> Result<RolloutStep, String> {
+    let wrong =
+        || format!("{text:?} is no step: write \"10%\", \"10% 30m\" or \"shadow\", several with commas");
+    let mut words = text.split_whitespace();
+    let share = words.next().unwrap_or_default();
+    let percent = || share.strip_suffix('%')?.parse().ok().filter(|percent| (1..=100).contains(percent));
+    let share = match share {
+        "shadow" => RolloutShare::Shadow,
+        _ => RolloutShare::Percent(percent().ok_or_else(wrong)?),
+    };
+    let time = words.next().map(|time| Span::deserialize(time.into_deserializer()));
+    let time = time.transpose().map_err(|error: de::value::Error| error.to_string())?;
+    if words.next().is_some() {
+        return Err(wrong());
+    }
+    Ok(RolloutStep { share, time: time.map_or(STEP_TIME, |time| time.0) })
+}
+
+impl fmt::Display for RolloutShare {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Shadow => f.write_str("shadow"),
+            Self::Percent(percent) => write!(f, "{percent}%"),
+        }
+    }
+}
+
+impl fmt::Display for RolloutSteps {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (at, RolloutStep { share, time }) in self.0.iter().enumerate() {
+            let comma = if at == 0 { "" } else { ", " };
+            write!(f, "{comma}{share}")?;
+            if *time != STEP_TIME {
+                write!(f, " {}", Span(*time))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<'de> Deserialize<'de> for RolloutSteps {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        Self::parse(&text).map_err(de::Error::custom)
+    }
+}
+
+impl Serialize for RolloutSteps {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_are_read_as_people_write_them_and_written_back() {
+        for (text, again) in [
+            ("10%, 50%, 100%", "10%, 50%, 100%"),
+            ("shadow 1h,5% 30s , 100%", "shadow 1h, 5% 30s, 100%"),
+            ("", ""),
+            ("100% 5m", "100%"),
+        ] {
+            let steps = RolloutSteps::parse(text).unwrap();
+            assert_eq!(steps.to_string(), again);
+            assert_eq!(RolloutSteps::parse(again), Ok(steps));
+        }
+        for (text, told) in [
+            ("10", "is no step"),
+            ("0%", "is no step"),
+            ("101%", "is no step"),
+            ("10% 5m 3", "is no step"),
+            ("10% soon", "is no time"),
+            ("50%, 10%", "more than the one before"),
+            ("10%, shadow", "more than the one before"),
+        ] {
+            let error = RolloutSteps::parse(text).unwrap_err();
+            assert!(error.contains(told), "{text}: {error}");
+        }
+    }
+}

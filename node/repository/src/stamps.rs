@@ -1,0 +1,259 @@
+//! Whether the files of a version are still the ones they were.
+//!
+//! By times, length and inode of each, which costs a system call a file where a hash would read gigabytes. A file that is
+//! written anew with the same length and within the clock's step is the one change that goes unseen.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, Metadata},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use crate::digest::Sha256;
+
+/// Most files of a version that are looked at, and how deep below its directory. Models with external data have some
+/// hundred files.
+const FILES_MAX: usize = 4096;
+const DEPTH_MAX: usize = 4;
+
+/// The files of a version, as they were at one moment. Cheap to clone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Stamps(Arc<BTreeMap<PathBuf, Stamp>>);
+
+/// Size and times of one file, by which a change is noticed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Stamp {
+    modified_ns: u128,
+    bytes: u64,
+    inode: u64,
+    /// The time of the last change, which no program sets: `cp -p` and `rsync --inplace` keep all the others.
+    changed: (i64, i64),
+}
+
+impl Stamps {
+    /// The files in a model's directory, beside those of its versions: settings, labels, a tokenizer.
+    pub(super) fn beside_directories(root: &Path, name: &Path) -> Self {
+        let mut stamps = BTreeMap::new();
+        add_directory(&mut stamps, root, &root.join(name), 0);
+        Self(Arc::new(stamps))
+    }
+
+    /// These and those of more files of the repository.
+    pub(super) fn with_files<'a>(&self, root: &Path, files: impl Iterator<Item = &'a Path>) -> Self {
+        let mut stamps = BTreeMap::clone(&self.0);
+        for path in files.map(|file| root.join(file)) {
+            if let Some(metadata) = metadata_within(root, &path).filter(|metadata| !metadata.is_dir()) {
+                stamps.insert(path, Stamp::of(&metadata));
+            }
+        }
+        Self(Arc::new(stamps))
+    }
+
+    /// These and all in the directory at `place`, if it is one.
+    pub(super) fn with_directory(&self, root: &Path, place: &Path) -> Self {
+        let mut stamps = BTreeMap::clone(&self.0);
+        add_directory(&mut stamps, root, &root.join(place), DEPTH_MAX);
+        Self(Arc::new(stamps))
+    }
+
+    /// These without one file.
+    pub(super) fn without(&self, file: &Path) -> Self {
+        let mut stamps = BTreeMap::clone(&self.0);
+        stamps.remove(file);
+        Self(Arc::new(stamps))
+    }
+
+    /// The files.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.0.keys().map(PathBuf::as_path)
+    }
+
+    /// Names the files as they are, for a later start.
+    pub fn digest(&self) -> String {
+        let mut hash = Sha256::default();
+        for (path, Stamp { modified_ns, bytes, .. }) in self.0.iter() {
+            hash.update(path.as_os_str().as_encoded_bytes());
+            hash.update(&modified_ns.to_le_bytes());
+            hash.update(&bytes.to_le_bytes());
+        }
+        hash.finish()
+    }
+
+    /// The size of all files together.
+    pub fn bytes(&self) -> u64 {
+        self.0.values().map(|stamp| stamp.bytes).fold(0, u64::saturating_add)
+    }
+
+    /// Whether one of the files was written so short a time before `now`. One of the future says nothing.
+    pub fn were_written_within(&self, time: Duration, now: SystemTime) -> bool {
+        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        let ages = self.0.values().filter_map(|stamp| now.checked_sub(stamp.modified_ns));
+        ages.into_iter().any(|age| age < time.as_nanos())
+    }
+}
+
+/// Adds the files of a directory, and those of the directories in it, so deep.
+fn add_directory(stamps: &mut BTreeMap<PathBuf, Stamp>, root: &Path, directory: &Path, depth: usize) {
+    // What cannot be read has no stamp; the load says why.
+    let Ok(entries) = fs::read_dir(directory) else { return };
+    for entry in entries.flatten() {
+        let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        // Copying programs write hidden files first, and rename them when they are whole.
+        let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
+        // Thousands of versions may be kept beside each other: nothing is looked up for them.
+        if is_hidden || (is_directory && depth == 0) || stamps.len() >= FILES_MAX {
+            continue;
+        }
+        match metadata_within(root, &entry.path()) {
+            Some(metadata) if !metadata.is_dir() => {
+                stamps.insert(entry.path(), Stamp::of(&metadata));
+            }
+            Some(_) if depth > 0 => add_directory(stamps, root, &entry.path(), depth - 1),
+            Some(_) | None => {}
+        }
+    }
+}
+
+/// Of a link out of the repository only the link itself is looked at.
+fn metadata_within(root: &Path, path: &Path) -> Option<Metadata> {
+    let metadata = fs::symlink_metadata(path).ok()?;
+    let leads_inside = || fs::canonicalize(path).is_ok_and(|real| real.starts_with(root));
+    if metadata.is_symlink() && leads_inside() { fs::metadata(path).ok() } else { Some(metadata) }
+}
+
+impl Stamp {
+    fn of(metadata: &Metadata) -> Self {
+        let modified = metadata.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        Self {
+            modified_ns: modified.unwrap_or_default().as_nanos(),
+            bytes: metadata.len(),
+            inode: inode(metadata),
+            changed: changed(metadata),
+        }
+    }
+}
+
+#[cfg(unix)]
+fn inode(metadata: &Metadata) -> u64 {
+    std::os::unix::fs::MetadataExt::ino(metadata)
+}
+
+#[cfg(unix)]
+fn changed(metadata: &Metadata) -> (i64, i64) {
+    use std::os::unix::fs::MetadataExt as _;
+    (metadata.ctime(), metadata.ctime_nsec())
+}
+
+#[cfg(not(unix))]
+fn changed(_metadata: &Metadata) -> (i64, i64) {
+    (0, 0)
+}
+
+#[cfg(not(unix))]
+fn inode(_metadata: &Metadata) -> u64 {
+    0
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use lineside_wire::ModelVersion;
+
+    use super::*;
+    use crate::settings::{TaskSchema, TaskSection};
+    use crate::{VersionId, read};
+
+    /// A task that reads `labels.txt`.
+    const TASKS: TaskSchema =
+        &[TaskSection { name: "predict", check: |_| Ok(vec!["labels.txt".to_owned()]) }];
+
+    struct Home(tempfile::TempDir);
+
+    impl Home {
+        fn put(&self, path: &str, text: &str) {
+            let path = self.0.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+
+        fn of(&self, name: &str, version: u64) -> Stamps {
+            let mut scan = read(self.0.path(), &BTreeSet::new(), TASKS).unwrap();
+            let id = VersionId { name: name.parse().unwrap(), version: ModelVersion(version) };
+            scan.look_at(&id.name, [id.version]);
+            scan.stamps(&id).unwrap().clone()
+        }
+    }
+
+    #[test]
+    fn what_is_being_written_is_known_by_its_time() {
+        let home = Home(tempfile::tempdir().unwrap());
+        home.put("weld/1/model.onnx", "x");
+        let stamps = home.of("weld", 1);
+        let now = SystemTime::now();
+        let second = Duration::from_secs(1);
+        assert!(stamps.were_written_within(600 * second, now));
+        assert!(!stamps.were_written_within(second, now + 600 * second));
+        assert!(!stamps.were_written_within(second, now - 600 * second), "a clock that was set back");
+    }
+
+    #[test]
+    fn a_version_is_its_directory_and_what_lies_beside_it() {
+        let home = Home(tempfile::tempdir().unwrap());
+        home.put("weld/1/model.onnx", "x");
+        home.put("weld/2/model.onnx", "x");
+        let first = home.of("weld", 1);
+        assert_eq!(first, home.of("weld", 1));
+        for (path, text) in [
+            ("weld/1/model.onnx", "longer"),
+            ("weld/1/data/weights.bin", "w"),
+            ("weld/model.toml", "# new"),
+            ("weld/labels.txt", "good"),
+        ] {
+            let before = (home.of("weld", 1), home.of("weld", 2));
+            home.put(path, text);
+            assert_ne!(home.of("weld", 1), before.0, "{path}");
+            assert_eq!(home.of("weld", 2) == before.1, path.starts_with("weld/1/"), "{path}");
+        }
+        let before = home.of("weld", 1);
+        home.put("weld/1/.model.onnx.part", "half");
+        home.put("press.onnx", "x");
+        assert_eq!(home.of("weld", 1), before, "of no concern to it");
+    }
+
+    #[test]
+    fn a_single_file_is_its_name_and_what_its_settings_name() {
+        let home = Home(tempfile::tempdir().unwrap());
+        home.put("press.onnx", "x");
+        home.put("press2.onnx", "x");
+        home.put("README.md", "x");
+        home.put("press.toml", "[predict]\nsize = [8, 8]\nlabels_file = \"labels.txt\"\n");
+        let before = home.of("press", 1);
+        home.put("press2.onnx", "other");
+        home.put("README.md", "other");
+        assert_eq!(home.of("press", 1), before);
+        for path in ["labels.txt", "press.onnx.data", "press.toml"] {
+            let before = home.of("press", 1);
+            home.put(path, "new");
+            assert_ne!(home.of("press", 1), before, "{path}");
+        }
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn no_link_out_of_the_repository_is_followed() {
+        let home = Home(tempfile::tempdir().unwrap());
+        let outside = tempfile::tempdir().unwrap();
+        home.put("weld/1/model.onnx", "x");
+        fs::write(outside.path().join("secret"), "x").unwrap();
+        let at = home.0.path().join("weld/1");
+        std::os::unix::fs::symlink(outside.path().join("secret"), at.join("file")).unwrap();
+        std::os::unix::fs::symlink(outside.path(), at.join("directory")).unwrap();
+        let before = home.of("weld", 1);
+        assert_eq!(before.0.len(), 3, "the model and the two links themselves");
+        fs::write(outside.path().join("secret"), "longer").unwrap();
+        assert_eq!(home.of("weld", 1), before);
+    }
+}

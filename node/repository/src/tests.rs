@@ -1,0 +1,290 @@
+use crate::*;
+
+/// A repository in a directory of its own.
+struct Home(tempfile::TempDir);
+
+impl Home {
+    fn with(files: &[&str]) -> Self {
+        let home = Self(tempfile::tempdir().unwrap());
+        files.iter().for_each(|file| home.put(file, "x"));
+        home
+    }
+
+    fn put(&self, path: &str, text: &str) {
+        let path = self.0.path().join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, text).unwrap();
+    }
+
+    fn scan(&self) -> Scan {
+        read(self.0.path(), &BTreeSet::new(), &[]).unwrap()
+    }
+}
+
+fn id(name: &str, version: u64) -> VersionId {
+    VersionId { name: name.parse().unwrap(), version: ModelVersion(version) }
+}
+
+fn versions(scan: &Scan) -> Vec<VersionId> {
+    let of = |(name, found): (&ModelName, &ModelListing)| {
+        let name = name.clone();
+        found.versions.keys().map(move |version| id(name.as_str(), version.0)).collect::<Vec<_>>()
+    };
+    scan.models.iter().flat_map(of).collect()
+}
+
+#[test]
+fn both_layouts_are_models_and_numbers_sort_as_numbers() {
+    let home = Home::with(&["weld/2/model.onnx", "weld/10/model.onnx", "press.onnx"]);
+    let scan = home.scan();
+    assert_eq!(versions(&scan), [id("press", 1), id("weld", 2), id("weld", 10)]);
+    assert!(scan.refused.is_empty());
+    let settings: Vec<_> = versions(&scan).iter().map(|id| scan.files(id).unwrap().settings).collect();
+    assert_eq!(settings, ["press.toml", "weld/model.toml", "weld/model.toml"].map(PathBuf::from));
+}
+
+#[test]
+fn a_file_of_llama_cpp_is_a_model_wherever_it_lies_alone() {
+    let files = [
+        "talk.gguf",
+        "chat/Chat-Q8_0.gguf",
+        "tell/2/any.gguf",
+        "weld.onnx",
+        "weld.gguf",
+        "two/a.gguf",
+        "two/b.gguf",
+    ];
+    let home = Home::with(&files);
+    let mut scan = home.scan();
+    assert_eq!(versions(&scan), [id("chat", 1), id("talk", 1), id("tell", 2), id("two", 1), id("weld", 1)]);
+    assert!(scan.refused.is_empty(), "beside weld.onnx lies what it was made of: {:?}", scan.refused);
+    for (name, version, file, shared) in [
+        ("talk", 1, "talk.gguf", "version/model.gguf"),
+        ("chat", 1, "chat/Chat-Q8_0.gguf", "version/Chat-Q8_0.gguf"),
+        ("tell", 2, "tell/2/any.gguf", "version/any.gguf"),
+    ] {
+        let id = id(name, version);
+        assert!(scan.files(&id).unwrap().model.ends_with(file), "{name}");
+        scan.look_at(&id.name, [id.version]);
+        assert!(scan.version_files(&id).unwrap().files.contains_key(shared), "{name}");
+    }
+    let reason = scan.files(&id("two", 1)).unwrap_err();
+    assert!(reason.contains("several GGUF files lie there, and one is wanted"), "{reason}");
+}
+
+#[test]
+fn every_version_has_the_settings_of_the_model_however_it_lies() {
+    let home = Home::with(&["weld.onnx", "weld/2/model.onnx", "press/1/model.onnx"]);
+    home.put("weld.toml", "versions = \"all\"\n");
+    home.put("press.toml", "versions = \"all\"\n");
+    let settings = |name: &str, version| home.scan().files(&id(name, version)).unwrap().settings;
+    assert_eq!([settings("weld", 1), settings("weld", 2)], ["weld.toml", "weld.toml"].map(PathBuf::from));
+    assert_eq!(settings("press", 1), Path::new("press.toml"), "also when the single file is gone");
+    assert!(home.scan().policy(&id("weld", 1).name) == home.scan().policy(&id("press", 1).name));
+
+    let looked = || {
+        let mut scan = home.scan();
+        scan.look_at(&id("weld", 1).name, [ModelVersion(1), ModelVersion(2)]);
+        [1, 2].map(|version| scan.stamps(&id("weld", version)).unwrap().clone())
+    };
+    for (file, text) in
+        [("weld.toml", "versions = [1, 2]\n"), ("weld/config.pbtxt", "version_policy { all {} }")]
+    {
+        let [first, second] = looked();
+        home.put(file, text);
+        let [new_first, new_second] = looked();
+        assert!(first != new_first && second != new_second, "a change of {file} is one of both versions");
+    }
+    assert_eq!([settings("weld", 1), settings("weld", 2)], ["weld/model.toml"; 2].map(PathBuf::from));
+    let (source, _) = Source::read(home.0.path(), &settings("weld", 1), &[]).unwrap();
+    assert_eq!(source.path(), Some("weld/config.pbtxt"));
+    assert_eq!(source.warnings(), ["weld.toml is not read, as there is weld/config.pbtxt"]);
+}
+
+#[test]
+fn bad_names_are_listed_with_their_reason() {
+    let scan = Home::with(&["Pr\u{fc}fung links.onnx", "weld/v2/model.onnx", "\u{6e9d}/1/model.onnx"]).scan();
+    assert!(scan.models.is_empty());
+    let told: Vec<_> = scan.refused.iter().map(ToString::to_string).collect();
+    assert!(told[0].starts_with("weld/v2: \"v2\" is not a model version"), "{told:?}");
+    assert!(told[0].ends_with("rename the directory, to 2 perhaps"), "{told:?}");
+    assert!(told[1].contains("cannot name a model"), "{told:?}");
+    assert!(
+        told[2].contains("cannot name a model") && told[2].ends_with("to Pruefung-links perhaps"),
+        "{told:?}"
+    );
+    let listed: Vec<_> =
+        scan.refused.iter().map(|refused| refused.listed_as().unwrap().to_string()).collect();
+    assert_eq!(listed, ["weld", "unnamed", "Pruefung-links"]);
+}
+
+#[test]
+fn what_can_be_served_as_it_is_called_is_served() {
+    let home = Home::with(&["WELD.ONNX", "press/01/Model.Onnx", "saw/007/model.onnx", "saw/7/model.onnx"]);
+    home.put("both.ONNX", "other");
+    home.put("both.onnx", "x");
+    let scan = home.scan();
+    assert_eq!(versions(&scan), [id("WELD", 1), id("both", 1), id("press", 1), id("saw", 7)]);
+    assert!(versions(&scan).iter().all(|id| scan.files(id).is_ok()));
+    assert!(scan.files(&id("both", 1)).unwrap().model.ends_with("both.onnx"));
+    assert!(scan.files(&id("saw", 7)).unwrap().model.ends_with("saw/7/model.onnx"));
+    let told: Vec<_> = scan.refused.iter().map(ToString::to_string).collect();
+    assert!(told.len() == 2 && told.iter().all(|told| told.contains("is there twice")), "{told:?}");
+}
+
+#[test]
+fn files_of_other_kinds_are_told_with_the_way_to_a_model() {
+    let home = Home::with(&[
+        "best.pt",
+        "weld.onnx",
+        "weld.pt",
+        "README.md",
+        "press/model.tflite",
+        "saw/1/best.onnx",
+    ]);
+    let scan = home.scan();
+    let told: Vec<_> = scan.refused.iter().map(ToString::to_string).collect();
+    assert!(told.len() == 1 && told[0].starts_with("best.pt: it is a file of PyTorch: export"), "{told:?}");
+    let press = scan.files(&id("press", 1)).unwrap_err();
+    assert!(
+        press.contains("put the model at press/1/model.onnx; \"model.tflite\", which lies there, is"),
+        "{press}"
+    );
+    let saw = scan.files(&id("saw", 1)).unwrap_err();
+    assert_eq!(saw, "there is no saw/1/model.onnx: \"best.onnx\" lies there");
+}
+
+#[test]
+fn a_version_that_is_there_twice_is_loaded_once() {
+    let scan = Home::with(&["weld/1/model.onnx", "weld.onnx"]).scan();
+    assert_eq!((versions(&scan).len(), scan.refused.len()), (1, 1));
+}
+
+#[test]
+fn a_file_that_is_empty_or_too_large_is_no_model() {
+    let home = Home::with(&["huge/1/model.onnx", "fits/1/model.onnx"]);
+    home.put("empty/1/model.onnx", "");
+    let huge = fs::OpenOptions::new().write(true).open(home.0.path().join("huge/1/model.onnx")).unwrap();
+    huge.set_len(MODEL_BYTES_MAX + 1).unwrap();
+    let scan = home.scan();
+    assert!(scan.files(&id("empty", 1)).unwrap_err().contains("copy the model again"));
+    assert!(scan.files(&id("huge", 1)).unwrap_err().contains("at most"));
+    assert!(scan.files(&id("fits", 1)).is_ok());
+    assert!(scan.files(&id("fits", 2)).unwrap_err().contains("gone"));
+}
+
+#[test]
+fn of_too_many_models_those_that_are_known_stay() {
+    let home = Home::with(&["zinc.onnx"]);
+    for number in 0..MODELS_MAX {
+        fs::write(home.0.path().join(format!("m{number}.onnx")), "x").unwrap();
+    }
+    let zinc: ModelName = "zinc".parse().unwrap();
+    let scan = home.scan();
+    assert!(scan.models.len() == MODELS_MAX && !scan.models.contains_key(&zinc));
+    assert!(scan.refused[0].reason.contains("1 more models"), "{:?}", scan.refused);
+    let scan = read(home.0.path(), &BTreeSet::from([zinc.clone()]), &[]).unwrap();
+    assert!(scan.models.len() == MODELS_MAX && scan.models.contains_key(&zinc));
+}
+
+#[test]
+fn a_change_is_seen_where_both_have_looked() {
+    let home = Home::with(&["weld/1/model.onnx", "weld/2/model.onnx"]);
+    let looked = |versions: &[u64]| {
+        let mut scan = home.scan();
+        scan.look_at(&id("weld", 1).name, versions.iter().copied().map(ModelVersion));
+        scan
+    };
+    let before = looked(&[1, 2]);
+    assert!(looked(&[2]).is_as(&before));
+    home.put("weld/1/model.onnx", "other");
+    assert!(looked(&[2]).is_as(&before), "it is kept, and nobody looks at it");
+    assert!(!looked(&[1, 2]).is_as(&before));
+    home.put("weld/3/model.onnx", "x");
+    assert!(!looked(&[2]).is_as(&before));
+}
+
+#[cfg(unix)]
+#[test]
+fn a_directory_is_read_as_it_lies() {
+    use std::os::unix::fs::symlink;
+
+    let home = tempfile::tempdir().unwrap();
+    let models = home.path().join("models");
+    for path in [
+        "models/weld/1/model.onnx",
+        "models/press.onnx",
+        "models/README.md",
+        "models/.git/1/model.onnx",
+        "models/flat/model.onnx",
+        "models/hollow/3/other.txt",
+        "secret/1/model.onnx",
+    ] {
+        let path = home.path().join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "x").unwrap();
+    }
+    symlink(home.path().join("secret"), models.join("stolen")).unwrap();
+    symlink(home.path().join("secret/1/model.onnx"), models.join("file.onnx")).unwrap();
+    symlink(models.join("press.onnx"), models.join("again.onnx")).unwrap();
+    symlink(models.join("gone.onnx"), models.join("dangling.onnx")).unwrap();
+
+    let scan = read(&models, &BTreeSet::new(), &[]).unwrap();
+    let reason = |name: &str, version| scan.files(&id(name, version)).unwrap_err();
+    let mut loaded = versions(&scan);
+    loaded.retain(|id| scan.files(id).is_ok());
+    assert_eq!(loaded, [id("again", 1), id("press", 1), id("weld", 1)]);
+    assert!(reason("stolen", 1).contains("out of the repository"));
+    assert!(reason("file", 1).contains("out of the repository"));
+    assert!(reason("flat", 1).contains("flat/1/model.onnx"));
+    assert!(reason("hollow", 3).contains("no hollow/3/model.onnx"));
+    assert!(reason("dangling", 1).contains("there is no"));
+    assert!(read(&home.path().join("nowhere"), &BTreeSet::new(), &[]).is_err());
+}
+
+#[test]
+fn what_is_wrong_with_the_folder_of_a_language_model_is_its_reason() {
+    let config = r#"{"architectures": ["LlamaForCausalLM"], "max_position_embeddings": 8192}"#;
+    for folder in ["talk", "talk/1"] {
+        for (files, expected) in [
+            (
+                &[("config.json", config), ("model.safetensors", "x")][..],
+                "without an ONNX file: take its GGUF",
+            ),
+            (&[("config.json", config)], "onnx/model.onnx is missing"),
+            (&[("genai_config.json", "{,}"), ("decoder.onnx", "x")], "genai_config.json cannot be read"),
+            (
+                &[("config.json", config), ("generation_config.json", "{,}"), ("onnx/model.onnx", "x")],
+                "generation_config.json cannot be read",
+            ),
+        ] {
+            let home = Home::with(&[]);
+            files.iter().for_each(|(name, text)| home.put(&format!("{folder}/{name}"), text));
+            let reason = home.scan().files(&id("talk", 1)).unwrap_err();
+            assert!(reason.contains(expected), "{folder}: {reason}");
+        }
+    }
+}
+
+#[test]
+fn files_that_are_meant_for_a_model_and_not_read_are_named() {
+    let told = |files: &[&str]| Home::with(files).scan().files(&id("weld", 1)).unwrap().unread();
+    for (model, wrong, right) in [
+        ("weld/1/model.onnx", "weld/Model.toml", "model.toml"),
+        ("weld/1/model.onnx", "weld/model.toml.txt", "model.toml"),
+        ("weld/1/model.onnx", "weld/weld.toml", "model.toml"),
+        ("weld/1/model.onnx", "weld/1/model.toml.toml", "model.toml"),
+        ("weld/1/model.onnx", "weld/Config.pbtxt.TXT", "config.pbtxt"),
+        ("weld.onnx", "weld.toml.txt", "weld.toml"),
+        ("weld.onnx", "weld.onnx.toml", "weld.toml"),
+    ] {
+        assert_eq!(told(&[model, wrong]), [format!("{wrong} is not read: rename it to {right}")]);
+    }
+    assert!(told(&["weld.onnx", "press.toml.txt", "labels.txt"]).is_empty());
+    assert!(
+        told(&["weld/1/model.onnx", "weld/model.toml", "weld/model.toml.txt", "weld/1/config.json"])
+            .is_empty()
+    );
+    let broken = told(&["weld/1/model.onnx", "weld/1/genai_config.json"]).concat();
+    assert!(broken.starts_with("it generates no text: ") && broken.contains("line 1 column 1"), "{broken}");
+}

@@ -1,0 +1,56 @@
+//! Files beside a model that were meant for it and are not read. It serves without them, and so not as its owner thinks.
+
+use std::{
+    collections::BTreeSet,
+    ffi::OsStr,
+    fs,
+    path::{Component, Path},
+};
+
+use crate::{Files, SETTINGS_FILES};
+use crate::{foreign::is_gguf, language_model::defect_in};
+
+/// Most files of one directory that are named: warnings travel with the model's state.
+const NAMED_MAX: usize = 4;
+
+impl Files {
+    /// A warning for each. Lists directories, so it is for a load and not for every scan.
+    pub fn unread(&self) -> Vec<String> {
+        let Ok(model) = self.model.strip_prefix(&self.repository) else { return Vec::new() };
+        let Some(Component::Normal(first)) = model.components().next() else { return Vec::new() };
+        let first = Path::new(first);
+        let Some(version) = model.parent().filter(|_| first != model) else {
+            let right = first.with_extension("toml");
+            return self.misnamed(Path::new(""), &right, Some(first.as_os_str()));
+        };
+        let [own, triton] = SETTINGS_FILES.map(Path::new);
+        let mut warnings = self.misnamed(first, own, Some(first.as_os_str()));
+        warnings.extend(self.misnamed(first, triton, None));
+        // Deeper lies `onnx/` of a language model, in which no settings are looked for.
+        if version.parent() == Some(first) && !version.ends_with("onnx") {
+            warnings.extend(self.misnamed(version, own, None));
+        }
+        // A GGUF file has all in it, whatever was downloaded with it.
+        let defect = defect_in(&self.repository.join(version)).filter(|_| !is_gguf(model));
+        warnings.extend(defect.map(|defect| format!("it generates no text: {defect}")));
+        warnings
+    }
+
+    /// What lies in a directory in the place of the file `right`: the same in other letter case or with an ending that Windows
+    /// hides, or settings that are called after the `model`.
+    fn misnamed(&self, directory: &Path, right: &Path, model: Option<&OsStr>) -> Vec<String> {
+        let at = self.repository.join(directory);
+        // Also true of `Model.toml` on a share of Windows, where that is read.
+        if at.join(right).exists() {
+            return Vec::new();
+        }
+        let right = right.display();
+        let near = ["", ".txt", ".toml"].map(|ending| format!("{right}{ending}")).into_iter();
+        let near: Vec<_> = near.chain(model.map(|model| format!("{}.toml", model.display()))).collect();
+        let names = fs::read_dir(at).into_iter().flatten().flatten().map(|file| file.file_name());
+        let wrong: BTreeSet<_> =
+            names.filter(|name| near.iter().any(|near| name.eq_ignore_ascii_case(near))).collect();
+        let warning = |name| format!("{} is not read: rename it to {right}", directory.join(name).display());
+        wrong.into_iter().take(NAMED_MAX).map(warning).collect()
+    }
+}

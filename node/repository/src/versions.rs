@@ -1,0 +1,81 @@
+//! The versions that an operator put into the repository, serving or not, for whoever decides about them for a cluster.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+};
+
+use lineside_wire::{ModelName, ModelVersion};
+
+use crate::{Layout, Scan, Stamps, layout, read};
+use crate::{digest::Sha256, settings::TaskSchema};
+
+/// Longest settings file whose text is compared, in bytes.
+const SETTINGS_BYTES_MAX: u64 = 1 << 20;
+
+/// A version in the repository.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RepositoryVersion {
+    /// The model's name.
+    pub name: ModelName,
+    /// The version number.
+    pub version: ModelVersion,
+    root: PathBuf,
+    place: PathBuf,
+    settings: PathBuf,
+}
+
+impl RepositoryVersion {
+    /// Lists the versions in a repository, by name and number.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn list(repository: &Path, schema: TaskSchema) -> io::Result<Vec<Self>> {
+        Ok(read(repository, &BTreeSet::new(), schema)?.repository_versions())
+    }
+
+    /// Its file or directory.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        self.root.join(&self.place)
+    }
+
+    /// Changes when the size or time of one of its own files does. Reads the disk.
+    #[must_use]
+    pub fn stamp(&self) -> String {
+        let Self { root, place, .. } = self;
+        Stamps::default().with_files(root, [place.as_path()].into_iter()).with_directory(root, place).digest()
+    }
+
+    /// Changes when the files that all versions of the model share do. Reads the disk.
+    #[must_use]
+    pub fn shared_stamp(&self) -> String {
+        let settings = self.root.join(&self.settings);
+        let beside = match layout(&self.place) {
+            Layout::Directory => Stamps::beside_directories(&self.root, Path::new(self.name.as_str())),
+            Layout::File => Stamps::default(),
+        };
+        // Settings count by their text, so that undoing an edit restores the stamp.
+        let text = lineside_disk::read(&settings, SETTINGS_BYTES_MAX).ok().flatten().unwrap_or_default();
+        Sha256::of(&[&text[..], beside.without(&settings).digest().as_bytes()].concat())
+    }
+}
+
+impl Scan {
+    /// The versions that this scan found. Call it before the cluster's are added.
+    pub fn repository_versions(&self) -> Vec<RepositoryVersion> {
+        let versions = self.models.iter().flat_map(|(name, found)| {
+            found.versions.iter().filter_map(move |(version, place)| {
+                Some(RepositoryVersion {
+                    name: name.clone(),
+                    version: *version,
+                    root: self.root.clone(),
+                    place: place.clone().ok()?,
+                    settings: found.settings.clone(),
+                })
+            })
+        });
+        versions.collect()
+    }
+}

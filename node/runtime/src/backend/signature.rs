@@ -1,0 +1,95 @@
+//! What a session says about its inputs and outputs, in the words of the wire.
+
+use lineside_node_repository::Signature;
+use lineside_wire::{Datatype, RANK_MAX, TENSORS_MAX, TensorSpec};
+use ort::value::{Outlet, TensorElementType, ValueType};
+
+use super::OpenError;
+
+/// How an output of scikit-learn's classifiers is told that a converter wrapped up.
+pub(super) fn notes(session: &ort::session::Session) -> Vec<String> {
+    let wrapped = session.outputs().iter().filter(|outlet| is_score_per_label(outlet.dtype()));
+    wrapped
+        .map(|outlet| {
+            format!(
+                "the output {:?} is a list of scores by label (ZipMap): it is given as rows of scores, in the order of the \
+                 labels",
+                outlet.name()
+            )
+        })
+        .collect()
+}
+
+/// What skl2onnx makes of a classifier's scores unless it is told otherwise: for each row, a map from labels to scores.
+fn is_score_per_label(value: &ValueType) -> bool {
+    let ValueType::Sequence(each) = value else { return false };
+    matches!(
+        **each,
+        ValueType::Map {
+            key: TensorElementType::Int64 | TensorElementType::String,
+            value: TensorElementType::Float32
+        }
+    )
+}
+
+/// Inputs that have a value in the file are no part of it: nobody has to send them.
+///
+/// # Errors
+/// The model takes or gives something that cannot be sent.
+pub(super) fn signature(session: &ort::session::Session) -> Result<Signature, OpenError> {
+    let inputs = session.inputs();
+    let outputs = session.outputs();
+    Ok(Signature { inputs: specs("input", inputs)?, outputs: specs("output", outputs)? })
+}
+
+fn specs(side: &str, outlets: &[Outlet]) -> Result<Vec<TensorSpec>, OpenError> {
+    if outlets.len() > TENSORS_MAX {
+        let text = format!("the model has {} {side}s: at most {TENSORS_MAX} fit", outlets.len());
+        return Err(OpenError::Unsupported(text));
+    }
+    outlets.iter().map(|outlet| spec(side, outlet)).collect()
+}
+
+fn spec(side: &str, outlet: &Outlet) -> Result<TensorSpec, OpenError> {
+    let name = outlet.name().to_owned();
+    if side == "output" && is_score_per_label(outlet.dtype()) {
+        return Ok(TensorSpec { name, datatype: Datatype::Fp32, shape: vec![-1, -1] });
+    }
+    let ValueType::Tensor { ty, shape, .. } = outlet.dtype() else {
+        return Err(OpenError::Unsupported(format!(
+            "the {side} {name:?} is {}: only tensors are served",
+            outlet.dtype()
+        )));
+    };
+    let Some(datatype) = datatype(*ty) else {
+        return Err(OpenError::Unsupported(format!(
+            "the {side} {name:?} is of {ty}, which the protocol has no name for: cast it to another type in the model"
+        )));
+    };
+    if shape.len() > RANK_MAX {
+        let text = format!("the {side} {name:?} has {} dimensions: at most {RANK_MAX} fit", shape.len());
+        return Err(OpenError::Unsupported(text));
+    }
+    let shape = shape.iter().map(|dim| (*dim).max(-1)).collect();
+    Ok(TensorSpec { name, datatype, shape })
+}
+
+fn datatype(element: TensorElementType) -> Option<Datatype> {
+    Some(match element {
+        TensorElementType::Bool => Datatype::Bool,
+        TensorElementType::Uint8 => Datatype::Uint8,
+        TensorElementType::Uint16 => Datatype::Uint16,
+        TensorElementType::Uint32 => Datatype::Uint32,
+        TensorElementType::Uint64 => Datatype::Uint64,
+        TensorElementType::Int8 => Datatype::Int8,
+        TensorElementType::Int16 => Datatype::Int16,
+        TensorElementType::Int32 => Datatype::Int32,
+        TensorElementType::Int64 => Datatype::Int64,
+        TensorElementType::Float16 => Datatype::Fp16,
+        TensorElementType::Bfloat16 => Datatype::Bf16,
+        TensorElementType::Float32 => Datatype::Fp32,
+        TensorElementType::Float64 => Datatype::Fp64,
+        TensorElementType::String => Datatype::Bytes,
+        _ => return None,
+    })
+}

@@ -1,0 +1,24 @@
+//! The runtime: finds ONNX Runtime, loads it, and runs models with it.
+//!
+//! ```text
+//!   library ──────> validation ─────────> backend ───────────────> measure, thread_choice
+//!   find, install   the first load, in    sessions for tensors,    does batching pay?
+//!                   a subprocess          decoders with KV cache   how many threads?
+//! ```
+//!
+//! The crates above see the traits [`Backend`](backend::Backend), [`Session`](backend::Session) and
+//! [`Decoder`](backend::Decoder), and no type of ONNX Runtime.
+//!
+//! **Invariants:** only `backend` names `ort`. It has all the `unsafe` code of the workspace, in `strings` and
+//! `decoder/kv_cache`. The library is loaded at run time, once for a process. This crate knows no request, queue or task.
+
+#![expect(missing_docs, reason = "internal to the node: a comment that repeats a name is left out")]
+
+pub mod backend;
+pub mod library;
+pub mod measure;
+pub mod memory;
+pub mod subprocess;
+pub mod thread_choice;
+pub mod threads;
+pub mod validation;

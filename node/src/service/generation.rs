@@ -1,0 +1,222 @@
+//! Serves generations to peers: `generate_text`, whose result is streamed.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use lineside_mesh::{Incoming, NotSent, Responder, Served};
+use lineside_node_generation::{
+    GenerateRequest, GeneratedToken, Generation, GenerationResult, LikelyToken, Prompt, ResumePoint,
+    RunningGenerations, SlotPermit,
+};
+use lineside_node_repository::digest::Sha256;
+use lineside_node_tasks::Run;
+use lineside_wire::{
+    Empty, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, PayloadBuilder, TokenLogprob,
+    decode_part,
+};
+use tokio::time::{Instant, timeout};
+
+use crate::{
+    model::Model,
+    service::{CALL_TIME_MAX, NodeState},
+    statistics::now_ms,
+};
+
+impl NodeState {
+    /// Writes a text.
+    pub(crate) fn generate(self: &Arc<Self>, call: Incoming) -> Served {
+        let params = self.takes_work().and_then(|()| decode_part::<GenerateParams>(&call.params));
+        let begun = params.and_then(|params| {
+            // A text that was begun elsewhere goes on with the version that began it, whichever is the usual one here.
+            let begun = params.begun.as_deref().filter(|_| params.version.is_none());
+            let same = begun.and_then(|begun| {
+                let mut all = self.loaded_models.serving().into_iter();
+                all.find(|model| model.id.name == params.model && files(model) == begun.files)
+            });
+            let model = same.map_or_else(|| self.loaded_models.find(&params.model, params.version), Ok)?;
+            let generation = begin(&model, params, &call, &self.texts)?;
+            Ok((model, generation))
+        });
+        match begun {
+            Ok((model, generation)) => self.send(model, generation, call),
+            Err(fault) => {
+                self.refuse(call.reply, &fault);
+                Served::Done
+            }
+        }
+    }
+
+    /// Sends a text to the peer that asked for it.
+    fn send(self: &Arc<Self>, model: Arc<Model>, generation: Generation, call: Incoming) -> Served {
+        let text = Text {
+            node_state: Arc::downgrade(self),
+            files: Some(files(&model)),
+            model,
+            arrived: call.arrived,
+            first: None,
+            // The time that a caller gives is that for the next token: nobody knows how many there will be.
+            patience: call
+                .deadline
+                .map_or(CALL_TIME_MAX, |deadline| deadline.saturating_duration_since(call.arrived)),
+            _running: self.texts.take(1),
+        };
+        Served::Later(Box::pin(text.send(generation, call.reply)))
+    }
+}
+
+/// Begins to write what a peer asks for.
+///
+/// # Errors
+/// Why not, for the peer.
+fn begin(
+    model: &Model,
+    params: GenerateParams,
+    call: &Incoming,
+    load: &RunningGenerations,
+) -> Result<Generation, Fault> {
+    let (params, prompt) = params.received(call.payload.clone())?;
+    let generator = model.generator.as_ref().ok_or_else(|| {
+        let text = format!("{} writes no texts: it is no language model", model.id.name);
+        Fault::new(FaultCode::InvalidParams, text)
+    })?;
+    let sampling = params.sampling();
+    let begun = params.begun.unwrap_or_default();
+    if !begun.tokens.is_empty() && begun.files != files(model) {
+        let text = format!("the files of {} are not those that began the text", model.id.name);
+        return Err(Fault::new(FaultCode::ModelUnavailable, text));
+    }
+    let request = GenerateRequest {
+        prompt: Prompt::Document(prompt),
+        max_tokens: params.max_tokens.map(|max| max as usize),
+        stop: params.stop,
+        sampling,
+        logprobs: params.logprobs.map(usize::from),
+        // Ids are random, so half of one tells callers apart.
+        caller: call.peer.node.as_bytes().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)),
+        priority: call.context.priority,
+        asked_at: params.asked_at,
+        tells_tool_calls: params.tool_calls,
+        begun: ResumePoint {
+            tokens: begun.tokens,
+            text_bytes: usize::try_from(begun.text_bytes).unwrap_or(usize::MAX),
+        },
+        ..GenerateRequest::default()
+    };
+    generator.generate_counted(request, load.clone())
+}
+
+/// The hash of all files that decide what a text becomes.
+fn files(model: &Model) -> String {
+    let beside = model.generator.as_ref().map_or("", |generator| &generator.info().files);
+    Sha256::of([&model.info.sha256, beside].concat().as_bytes())
+}
+
+/// A text on its way to its caller. Dropped where that leaves, and the text ends with it.
+struct Text {
+    /// Not held: a node that ends does not wait for who reads slowly.
+    node_state: Weak<NodeState>,
+    model: Arc<Model>,
+    arrived: Instant,
+    /// When the first token came.
+    first: Option<Instant>,
+    /// Told in the first item.
+    files: Option<String>,
+    patience: Duration,
+    _running: SlotPermit,
+}
+
+/// Why a text does not come to its end.
+enum Stop {
+    Gone,
+    Fault(Fault),
+}
+
+impl From<NotSent> for Stop {
+    fn from(error: NotSent) -> Self {
+        match error {
+            NotSent::Gone => Self::Gone,
+            NotSent::TooLong(fault) => Self::Fault(fault),
+        }
+    }
+}
+
+impl Text {
+    async fn send(mut self, generation: Generation, mut reply: Responder) {
+        let outcome = self.send_all(generation, &mut reply).await;
+        let counters = &self.model.counters;
+        let whole = self.arrived.elapsed();
+        match outcome {
+            Ok(()) => {
+                let first = self.first.map_or(whole, |first| first - self.arrived);
+                let run = Run { rows: 1, input: first, infer: whole - first, output: Duration::ZERO };
+                counters.answered(&[run], Duration::ZERO, whole, now_ms());
+                reply.answer(&Empty {}, None, PayloadBuilder::new());
+            }
+            Err(Stop::Fault(fault)) => {
+                counters.failed(&fault, &[], whole, now_ms());
+                // It says that this node's own model failed: another one's may not.
+                let report = self.node_state.upgrade().map(|node| node.report());
+                reply.fail(&fault, report.as_ref());
+            }
+            Err(Stop::Gone) => {
+                let fault = Fault::new(FaultCode::Cancelled, "the caller went away");
+                counters.failed(&fault, &[], whole, now_ms());
+            }
+        }
+    }
+
+    async fn send_all(&mut self, mut generation: Generation, reply: &mut Responder) -> Result<(), Stop> {
+        loop {
+            let next = timeout(self.patience, generation.next()).await;
+            let Some(GeneratedToken { token, text, logprobs, tool_calls }) = next.map_err(|_| self.late())?
+            else {
+                break;
+            };
+            self.first.get_or_insert_with(Instant::now);
+            let told = logprobs.into_iter().flat_map(|told| [told.chosen].into_iter().chain(told.likeliest));
+            let told = told.map(|LikelyToken { token, text, bytes, logprob }| TokenLogprob {
+                token,
+                text,
+                bytes,
+                logprob,
+            });
+            let files = self.files.take();
+            let logprobs = told.collect();
+            let item = GeneratedItem { text, token: Some(token), logprobs, tool_calls, files, end: None };
+            self.pass(&item, reply).await?;
+        }
+        let GenerationResult { text, tool_calls, reason, usage } =
+            generation.finish().await.map_err(Stop::Fault)?;
+        let count = |tokens: usize| u32::try_from(tokens).unwrap_or(u32::MAX);
+        let end = GeneratedEnd {
+            reason,
+            prompt_tokens: count(usage.prompt_tokens),
+            cached_tokens: count(usage.cached_tokens),
+            completion_tokens: count(usage.completion_tokens),
+        };
+        let files = self.files.take();
+        let item = GeneratedItem { text, tool_calls, files, end: Some(end), ..GeneratedItem::default() };
+        self.pass(&item, reply).await
+    }
+
+    /// Hands an item over. One who does not read it keeps nothing for ever.
+    async fn pass(&self, item: &GeneratedItem, reply: &mut Responder) -> Result<(), Stop> {
+        let passed = timeout(self.patience, reply.item(item, PayloadBuilder::new())).await;
+        let unread =
+            || Fault::new(FaultCode::Cancelled, "the text was given up: its caller does not read it");
+        Ok(passed.map_err(|_| Stop::Fault(unread()))??)
+    }
+
+    fn late(&self) -> Stop {
+        let patience = self.patience;
+        Stop::Fault(match self.first {
+            None => Fault::new(FaultCode::DeadlineExceeded, format!("no token came within {patience:?}")),
+            Some(_) => Fault::new(
+                FaultCode::DeadlineExceededRunning,
+                format!("the text stopped: no further token came within {patience:?}"),
+            ),
+        })
+    }
+}

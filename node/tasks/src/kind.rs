@@ -1,0 +1,185 @@
+//! The extension point for task kinds: two traits, and the table of all kinds.
+
+use std::{
+    collections::BTreeMap,
+    fmt::{self, Debug},
+    sync::{Arc, LazyLock},
+};
+
+use lineside_node_repository::{
+    Signature,
+    settings::{
+        SettingError, Settings, TaskSchema, TaskSection,
+        effective::{self, Section},
+    },
+};
+use lineside_wire::{Fault, InferParams, ModelName, Task, Tensor};
+use serde::de::DeserializeOwned;
+use toml::Value;
+
+use crate::{ModelContext, TaskContext, TaskError, embed::Embed, predict::Predict};
+
+/// Every task kind, in the order of their sections in the sample file.
+pub(crate) const KINDS: &[Kind] = &[Kind::of::<Predict>(), Kind::of::<Embed>()];
+
+/// A task kind, implemented by the type of its section in `model.toml`.
+pub(crate) trait TaskKind: DeserializeOwned {
+    /// The task's name on the wire, which is also that of its section.
+    const TASK: Task;
+    /// The input of one request, for messages: "an image".
+    const INPUT: &str;
+    /// Inputs in general, for messages: "images".
+    const INPUTS: &str;
+
+    /// The files that the section reads. A change of one reloads the model.
+    fn files(&self) -> Vec<String>;
+
+    /// The keys of the section and its subsections; with their defaults where the file has no such section.
+    fn sections(settings: Option<&Self>) -> Vec<Section>;
+
+    /// Whether a model's own file asks for this task, where its settings name none.
+    fn is_implied(_metadata: &BTreeMap<String, String>, _signature: &Signature) -> bool {
+        false
+    }
+
+    /// Fills in keys that are not set from the model's own file.
+    fn complete(&mut self, _model: ModelContext<'_>) {}
+
+    /// Sets the task up for a model.
+    ///
+    /// # Errors
+    /// A key does not fit the model, or names a file that cannot be used.
+    fn load(&self, model: ModelContext<'_>) -> Result<Arc<dyn Handler>, SettingError>;
+}
+
+/// Serves the requests of one task for one loaded model.
+pub(crate) trait Handler: Debug + Send + Sync {
+    /// Checks a request as far as that is quick, on the network's thread, and returns the work for a worker.
+    ///
+    /// # Errors
+    /// The inputs, outputs or parameters are not this task's.
+    fn accept(
+        self: Arc<Self>,
+        model: &ModelName,
+        params: &InferParams,
+        inputs: Vec<Tensor>,
+    ) -> Result<TaskRequest, Fault>;
+
+    /// Runs the model once at load, to find what no file tells. Returns warnings.
+    ///
+    /// # Errors
+    /// The settings belong to another model.
+    fn probe(&mut self, _turn: &mut TaskContext<'_>) -> Result<Vec<String>, SettingError> {
+        Ok(Vec::new())
+    }
+
+    /// The names of an output's elements, for top-k classification of the model's own tensors.
+    fn labels_of(&self, _output: usize) -> &[String] {
+        &[]
+    }
+}
+
+/// An accepted request of a task: the work that a worker does for it.
+pub struct TaskRequest(pub(crate) Box<Work>);
+
+type Work = dyn Fn(&mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> + Send + Sync;
+
+impl Debug for TaskRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TaskRequest")
+    }
+}
+
+/// A row of [`KINDS`]: a [`TaskKind`] without its type.
+pub(crate) struct Kind {
+    pub(crate) task: Task,
+    pub(crate) input: &'static str,
+    pub(crate) load: Load,
+    inputs: &'static str,
+    section: TaskSection,
+    sections: fn(Option<&Value>) -> Vec<Section>,
+    is_implied: fn(&BTreeMap<String, String>, &Signature) -> bool,
+}
+
+type Load = fn(&Value, ModelContext<'_>) -> Result<LoadedTask, SettingError>;
+
+/// A task of a loaded model, with the settings that it runs with.
+#[derive(Debug)]
+pub(crate) struct LoadedTask {
+    pub(crate) task: Task,
+    pub(crate) handler: Arc<dyn Handler>,
+    sections: Vec<Section>,
+}
+
+impl Kind {
+    const fn of<K: TaskKind>() -> Self {
+        Self {
+            task: K::TASK,
+            input: K::INPUT,
+            load: |section, model| {
+                let mut settings = typed::<K>(section);
+                settings.complete(model);
+                Ok(LoadedTask {
+                    task: K::TASK,
+                    handler: settings.load(model)?,
+                    sections: K::sections(Some(&settings)),
+                })
+            },
+            inputs: K::INPUTS,
+            section: TaskSection {
+                name: K::TASK.as_str(),
+                check: |section| Ok(K::deserialize(section)?.files()),
+            },
+            sections: |section| K::sections(section.map(typed::<K>).as_ref()),
+            is_implied: K::is_implied,
+        }
+    }
+}
+
+fn typed<K: TaskKind>(section: &Value) -> K {
+    K::deserialize(section.clone()).expect("the section was checked when its file was read")
+}
+
+/// The sections of all task kinds, for reading a settings file.
+#[must_use]
+pub fn schema() -> TaskSchema {
+    static SCHEMA: LazyLock<Vec<TaskSection>> =
+        LazyLock::new(|| KINDS.iter().map(|kind| kind.section).collect());
+    &SCHEMA
+}
+
+/// Adds the task that a model's own file asks for to settings that name none. Returns its inputs, for messages: "images".
+pub fn imply_task(
+    settings: &mut Settings,
+    metadata: &BTreeMap<String, String>,
+    signature: &Signature,
+) -> Option<&'static str> {
+    let kind =
+        KINDS.iter().find(|kind| settings.tasks.is_empty() && (kind.is_implied)(metadata, signature))?;
+    settings.tasks.insert(kind.section.name, toml::Table::new().into());
+    Some(kind.inputs)
+}
+
+/// A model's settings as TOML: every key, those without a value as a comment.
+#[must_use]
+pub fn effective_settings(settings: &Settings) -> String {
+    effective::to_toml(&sections(settings, &[]))
+}
+
+/// A model's settings file with every key, its default and its meaning.
+#[must_use]
+pub fn sample_settings() -> String {
+    effective::sample(sections(&Settings::default(), &[]))
+}
+
+/// All sections of a settings file; those of loaded tasks as the model's own file completed them.
+pub(crate) fn sections(settings: &Settings, loaded: &[LoadedTask]) -> Vec<Section> {
+    let of_tasks = KINDS.iter().flat_map(|kind| match loaded.iter().find(|own| own.task == kind.task) {
+        Some(own) => own.sections.clone(),
+        None => (kind.sections)(settings.tasks.get(kind.section.name)),
+    });
+    effective::sections(settings).into_iter().chain(of_tasks).collect()
+}
+
+#[cfg(test)]
+mod tests;

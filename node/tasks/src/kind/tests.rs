@@ -1,0 +1,188 @@
+use std::{fs, path::Path};
+
+use lineside_node_repository::settings::Folder;
+use lineside_node_repository::settings::Source;
+use lineside_wire::{Datatype, TensorSpec};
+
+use super::*;
+
+use crate::{
+    Tasks,
+    embed::settings::Pooling,
+    predict::settings::{Channels, Resize},
+};
+
+fn in_repository(path: &str) -> String {
+    fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path)).unwrap()
+}
+
+fn read(text: &str) -> Result<Settings, String> {
+    let home = tempfile::tempdir().unwrap();
+    fs::create_dir(home.path().join("weld")).unwrap();
+    fs::write(home.path().join("weld/model.toml"), text).unwrap();
+    Source::read(home.path(), Path::new("weld/model.toml"), schema()).map(|(_, settings)| settings)
+}
+
+fn parse(text: &str) -> Settings {
+    read(text).unwrap_or_else(|told| panic!("{told}\n{text}"))
+}
+
+fn section<K: TaskKind>(settings: &Settings) -> K {
+    typed(&settings.tasks[K::TASK.as_str()])
+}
+
+#[test]
+fn the_sample_file_is_what_the_code_would_write_and_loads_as_the_defaults() {
+    let sample = in_repository("deploy/config/model.toml");
+    assert_eq!(
+        sample,
+        sample_settings(),
+        "write it anew: lineside models settings > deploy/config/model.toml"
+    );
+    assert_eq!(parse(&sample), Settings::default());
+}
+
+#[test]
+fn every_key_of_the_sample_is_one_that_can_be_set() {
+    let set = |line: &str| match line.strip_prefix('#') {
+        Some(key) if !key.starts_with(' ') => key.to_owned(),
+        _ => line.to_owned(),
+    };
+    let lines: Vec<_> = in_repository("deploy/config/model.toml").lines().map(set).collect();
+    let mut settings = parse(&lines.join("\n"));
+    // The one example that needs another key.
+    settings.queue.priority_levels = 1;
+    assert_eq!(settings.check(None), Ok(()));
+    assert_eq!(section::<Predict>(&settings).verdict.unwrap().ok, ["good"]);
+    assert_eq!(settings.sequence.unwrap().states.len(), 1);
+    assert!(settings.tasks.contains_key("embed"));
+}
+
+#[test]
+fn the_documentation_has_every_key_with_its_default_and_no_other() {
+    let mut documented = Vec::new();
+    let mut is_table = false;
+    for line in in_repository("docs/reference/model-toml.md").lines() {
+        is_table = line.starts_with("| key | default |") || (is_table && line.starts_with('|'));
+        if is_table && let Some(rest) = line.strip_prefix("| `") {
+            let (key, rest) = rest.split_once("` | ").unwrap();
+            let (default, _) = rest.split_once(" | ").unwrap();
+            documented.push((key.to_owned(), default.replace('`', "")));
+        }
+    }
+    let sections = sections(&Settings::default(), &[]);
+    let rows = sections.into_iter().flat_map(|section| section.rows);
+    let real: Vec<_> =
+        rows.map(|row| (row.key.to_owned(), row.value.unwrap_or_else(|| row.without.to_owned()))).collect();
+    assert_eq!(documented, real);
+}
+
+#[test]
+fn what_is_shown_can_be_loaded_again() {
+    let text = "versions = { latest = 2 }\n[instances]\ncount = 4\n[batching]\nmax_delay = \"1.5ms\"\n\
+                [queue]\ntimeout = \"2m\"\n[execution.options.cuda]\ndevice_id = 1\n[limits.max_shape]\n\"a b\" = [1, 3]\n\
+                [cache]\nlifetime = \"90s\"\n[sequence]\nstates = [{ input = \"a\", output = \"b\", shape = [1] }]\n\
+                [predict]\nscale = 0.1\nmean = [0.485, 0.456, 0.406]\nlabels = [\"a\\\"b\"]\n[predict.verdict]\n\
+                ok = [\"x\"]\n[embed]\npooling = \"cls\"\n";
+    let settings = parse(text);
+    let again = parse(&effective_settings(&settings));
+    assert_eq!(section::<Predict>(&again), section(&settings));
+    assert_eq!(section::<Embed>(&again), section(&settings));
+    // Those now have their defaults written out.
+    assert_eq!(
+        Settings { tasks: settings.tasks.clone(), ..again },
+        settings,
+        "{}",
+        effective_settings(&settings)
+    );
+    assert_eq!(parse(&effective_settings(&Settings::default())), Settings::default());
+}
+
+#[test]
+fn what_has_no_value_is_told_in_words() {
+    let text = effective_settings(&Settings::default());
+    assert!(
+        text.starts_with(
+            "versions = \"latest\"\ncopies = 0\nplace = \"\"\nrollout = \"\"\n\n[instances]\n# count: the node's sessions"
+        ),
+        "{text}"
+    );
+    assert!(!text.contains("[predict]") && !text.contains("[sequence]"), "{text}");
+    let settings = parse("[predict]\n[predict.verdict]\n[embed]\n[sequence]\n");
+    let text = effective_settings(&settings);
+    assert!(text.contains("# scale: 1/255\n") && text.contains("[predict.verdict]\n# ok: needed"), "{text}");
+}
+
+#[test]
+fn a_file_is_read_key_by_key_and_the_rest_is_as_it_was() {
+    let text = "[predict]\nsize = [64, 32]\nresize = \"fit\"\nchannels = \"bgr\"\nlabels = [\"a\", \"b\"]\n\n\
+                    [predict.verdict]\nok = [\"a\"]\n\n[embed]\npooling = \"cls\"\n";
+    let settings = parse(text);
+    let predict = section::<Predict>(&settings);
+    assert_eq!((predict.size, predict.resize), (Some([64, 32]), Some(Resize::Fit)));
+    assert_eq!((predict.channels, predict.top_k), (Some(Channels::Bgr), Predict::default().top_k));
+    let verdict = predict.verdict.unwrap();
+    assert_eq!(
+        (verdict.ok, verdict.pass.as_str(), verdict.fail.as_str()),
+        (vec!["a".to_owned()], "OK", "NOK")
+    );
+    let embed = Embed { pooling: Some(Pooling::Cls), ..Embed::default() };
+    assert_eq!(section::<Embed>(&settings), embed);
+    assert_eq!(parse(""), Settings::default());
+}
+
+#[test]
+fn what_is_wrong_is_told_with_file_line_and_key() {
+    let told = |text: &str| read(text).unwrap_err();
+    let unknown = told("[predict]\nsize = [1, 1]\nreszie = \"fit\"\n");
+    assert!(unknown.starts_with("weld/model.toml line 3: "), "{unknown}");
+    assert!(unknown.contains("no key \"reszie\" here; did you mean \"resize\"?"), "{unknown}");
+    let section = told("[perdict]\n");
+    assert!(section.contains("did you mean \"predict\"?"), "{section}");
+    let top = told("zebra = 1\n");
+    assert!(top.ends_with("generate, predict, embed"), "{top}");
+    let inner = told("[queue]\nperdict = 1\n");
+    assert!(!inner.contains("predict"), "{inner}");
+    let strange = told("[embed]\nzebra = 1\n");
+    assert!(strange.contains("there are tokenizer, max_tokens"), "{strange}");
+    let kind = told("[predict]\n\ntop_k = \"five\"\n");
+    assert!(kind.starts_with("weld/model.toml line 3, top_k: invalid type"), "{kind}");
+    let value = told("[predict]\nlayout = \"chw\"\n");
+    assert!(value.contains("line 2, layout: unknown variant `chw`, expected `nchw` or `nhwc`"), "{value}");
+    let syntax = told("[predict\n");
+    assert!(syntax.starts_with("weld/model.toml line 1"), "{syntax}");
+    assert!(told(&format!("[predict]\n{} = 1\n", "x".repeat(9000))).contains("there are input"), "long");
+}
+
+#[test]
+fn sections_name_the_files_that_they_read() {
+    let files =
+        parse("[embed]\ntokenizer = \"words.json\"\n[predict]\nlabels_file = \"labels.txt\"\n").task_files;
+    let beside = ["sentence_bert_config.json", "tokenizer_config.json", "1_Pooling/config.json"];
+    assert_eq!(files, [&["labels.txt", "words.json"][..], &beside].concat());
+}
+
+#[test]
+fn a_task_is_implied_only_where_the_settings_name_none() {
+    let export =
+        [("task", "detect"), ("names", "['dent']")].map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let implied = |text: &str, metadata| imply_task(&mut parse(text), metadata, &Signature::default());
+    let (export, none) = (BTreeMap::from(export), BTreeMap::new());
+    assert_eq!(implied("", &export), Some("images"));
+    assert_eq!([implied("", &none), implied("[predict]", &export), implied("[embed]", &export)], [None; 3]);
+}
+
+#[test]
+fn the_settings_of_a_loaded_task_include_what_the_export_says() {
+    let export = [("task", "classify"), ("names", "['dent']")];
+    let export = BTreeMap::from(export.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    let spec =
+        |shape: &[i64]| TensorSpec { name: "x".to_owned(), datatype: Datatype::Fp32, shape: shape.to_vec() };
+    let signature = Signature { inputs: vec![spec(&[1, 3, 8, 8])], outputs: vec![spec(&[1, 1])] };
+    let home = tempfile::tempdir().unwrap();
+    let folder = Folder::new(home.path(), &home.path().join("weld.onnx"), Path::new("weld.toml")).unwrap();
+    let settings = parse("[predict]");
+    let tasks = Tasks::new(&settings, &signature, &folder, &export).unwrap();
+    let written = parse("[predict]\nresize = \"crop\"\nlabels = [\"dent\"]\n");
+    assert_eq!(tasks.effective_settings(&settings), effective_settings(&written));
+}

@@ -1,0 +1,409 @@
+//! Tasks: what a request asks of a model, and the pre- and post-processing that a worker does for it.
+//!
+//! ```text
+//!   tensors ──> check ──────────────────────────────> session ──> (classes) ──> tensors
+//!   an image ─> decode ─> pixels ──> elements ──────> session ──> scores, boxes ──> prediction      `predict`
+//!   texts ────> tokens ─> groups of some texts ─────> session, once a group ──> pooling ──> vectors `embed`
+//! ```
+//!
+//! On the network's thread a request is checked as far as its shapes go ([`Tasks::fit`]); everything that takes time
+//! is done by the worker ([`Tasks::run`]). What a model can do beyond its own tensors is settled when it is loaded, from
+//! its settings and its signature ([`Tasks::new`]), so that a mistake there is found before the first request.
+//!
+//! # A new task kind
+//!
+//! In the node, a kind is a module here and a row of `KINDS` in `kind.rs`. The module implements `TaskKind` for the type of its
+//! section in `model.toml`, and `Handler` for the loaded task. Parsing, reloading, `lineside models check`, the sample file,
+//! the list of a model's tasks and dispatch follow from the row. Outside the node it needs:
+//!
+//! - a variant of [`Task`] with the names of its tensors, and its place in the model summaries of `lineside-discovery`;
+//! - a route of the gateway that encodes its requests;
+//! - its keys in `docs/reference/model-toml.md` and `deploy/config/model.toml`, which tests compare with the code.
+//!
+//! Limits: an image has at most 50 megapixels, a request to embed at most 2048 texts; each module names its other limits.
+//!
+//! **Invariants:** only `predict/image.rs` names `image`, only `embed/tokenizer.rs` names `tokenizers`. No other crate of the
+//! node names a task kind. A task reaches its model through a [`Session`] alone, and knows no queue, thread or network.
+
+#![expect(missing_docs, reason = "internal to the node: a comment that repeats a name is left out")]
+
+pub mod check;
+mod classes;
+mod embed;
+mod fitting;
+pub mod golden;
+mod kind;
+mod numbers;
+mod predict;
+mod scores;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use lineside_node_repository::{
+    Signature, clipped,
+    settings::{DeclaredTensors, Folder, SettingError, Settings, effective::to_toml},
+};
+use lineside_node_runtime::backend::{RunError, Session};
+use lineside_wire::{Fault, FaultCode, InferParams, ModelName, Parameter, Task, Tensor};
+use tokio::time::Instant;
+
+pub use kind::{TaskRequest, effective_settings, imply_task, sample_settings, schema};
+
+use crate::check::{ShapeLimits, TensorRequest, check};
+use fitting::ModelContext;
+use kind::{KINDS, Kind, LoadedTask};
+
+/// What a version does with inputs that are not its own tensors, and with its outputs.
+#[derive(Debug, Default)]
+pub struct Tasks {
+    loaded: Vec<LoadedTask>,
+    limits: ShapeLimits,
+    /// The names of an output's elements, by its place, where a `config.pbtxt` has them.
+    labels: BTreeMap<usize, Vec<String>>,
+    /// Whether the first dimension of its tensors is that of rows: classes are then those of each.
+    has_rows: bool,
+}
+
+/// A request that fits its model.
+#[derive(Debug)]
+pub enum Request {
+    /// The model's own tensors, and of which wanted outputs how many classes are asked for.
+    Tensors { fitting: TensorRequest, classes: Vec<Option<u32>>, rows: u64 },
+    /// The request of a task.
+    Task(TaskRequest),
+}
+
+/// Why a request that fits has no answer.
+#[derive(Debug)]
+pub enum TaskError {
+    /// What was sent cannot be used.
+    Sent(String),
+    /// The model failed.
+    Run(RunError),
+    /// The model's outputs are not what its settings say.
+    Outputs(String),
+    /// Nobody waits any more.
+    Stopped(Fault),
+}
+
+impl From<RunError> for TaskError {
+    fn from(error: RunError) -> Self {
+        Self::Run(error)
+    }
+}
+
+/// One run of the model, and the work on both sides of it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Run {
+    pub rows: u64,
+    pub input: Duration,
+    pub infer: Duration,
+    pub output: Duration,
+}
+
+/// A session while one call has it, and the times of what is done there.
+pub struct TaskContext<'a> {
+    session: &'a mut dyn Session,
+    /// Whether anybody still waits.
+    wanted: &'a dyn Fn() -> Result<(), Fault>,
+    runs: Vec<Run>,
+    /// Work since the last run, which the next one needs.
+    prepared: Duration,
+}
+
+impl<'a> TaskContext<'a> {
+    pub fn new(session: &'a mut dyn Session, wanted: &'a dyn Fn() -> Result<(), Fault>) -> Self {
+        Self { session, wanted, runs: Vec::new(), prepared: Duration::ZERO }
+    }
+
+    pub fn into_runs(self) -> Vec<Run> {
+        self.runs
+    }
+
+    pub fn last(&self) -> Option<Run> {
+        self.runs.last().copied()
+    }
+
+    /// Does what must be done before a run.
+    pub fn prepare<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        let begun = Instant::now();
+        let done = work();
+        self.prepared += begun.elapsed();
+        done
+    }
+
+    /// Runs the model on so many rows, unless nobody waits any more.
+    pub fn run(&mut self, inputs: &[Tensor], outputs: &[usize], rows: u64) -> Result<Vec<Tensor>, TaskError> {
+        self.still_wanted()?;
+        let begun = Instant::now();
+        let outputs = self.session.run(inputs, outputs)?;
+        let input = std::mem::take(&mut self.prepared);
+        self.runs.push(Run { rows, input, infer: begun.elapsed(), output: Duration::ZERO });
+        Ok(outputs)
+    }
+
+    /// Does what makes an answer of the last run.
+    pub fn finish<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        let begun = Instant::now();
+        let done = work();
+        if let Some(run) = self.runs.last_mut() {
+            run.output += begun.elapsed();
+        }
+        done
+    }
+
+    fn still_wanted(&self) -> Result<(), TaskError> {
+        (self.wanted)().map_err(TaskError::Stopped)
+    }
+}
+
+impl Tasks {
+    /// What these settings make of a model with this signature, as callers see it.
+    ///
+    /// # Errors
+    /// They do not fit it, or name a file that is not there.
+    pub fn new(
+        settings: &Settings,
+        signature: &Signature,
+        folder: &Folder,
+        metadata: &BTreeMap<String, String>,
+    ) -> Result<Self, SettingError> {
+        let fit = ModelContext { signature, folder, metadata };
+        let limits = ShapeLimits::new(&settings.limits, signature.inputs.iter()).of_rows(settings.rows_max());
+        let labels = fit.labels(settings.declared.as_ref())?;
+        let mut tensors = signature.inputs.iter().chain(&signature.outputs);
+        let is_unbatched = settings.declared.as_ref().is_some_and(DeclaredTensors::is_unbatched);
+        let has_rows = !is_unbatched && tensors.all(|spec| spec.shape.first().is_some_and(|dim| *dim < 0));
+        let load = |kind: &Kind| Some((kind.load)(settings.tasks.get(kind.task.as_str())?, fit));
+        let loaded = KINDS.iter().filter_map(load).collect::<Result<_, _>>()?;
+        Ok(Self { loaded, limits, labels, has_rows })
+    }
+
+    /// Like [`effective_settings`], with the keys that the model's own file filled in.
+    pub fn effective_settings(&self, settings: &Settings) -> String {
+        to_toml(&kind::sections(settings, &self.loaded))
+    }
+
+    /// Looks with a session what no file tells. Gives what the person who put the model there should know.
+    ///
+    /// # Errors
+    /// The settings name what belongs to another model.
+    pub fn probe(&mut self, session: &mut dyn Session) -> Result<Vec<String>, SettingError> {
+        let mut warnings = Vec::new();
+        for LoadedTask { handler, .. } in &mut self.loaded {
+            let handler = Arc::get_mut(handler).expect("no request is accepted before the model serves");
+            warnings.extend(handler.probe(&mut TaskContext::new(session, &|| Ok(())))?);
+        }
+        Ok(warnings)
+    }
+
+    /// By their names on the wire.
+    pub fn list(&self) -> Vec<Task> {
+        self.loaded.iter().map(|own| own.task).collect()
+    }
+
+    /// Looks whether a request fits the model, as far as shapes go. `params` without its inputs, which are `given`.
+    ///
+    /// # Errors
+    /// In the words of both sides.
+    pub fn fit(
+        &self,
+        model: &ModelName,
+        signature: &Signature,
+        params: &InferParams,
+        given: Vec<Tensor>,
+    ) -> Result<Request, Fault> {
+        if params.task.is_some() && !params.classification.is_empty() {
+            return Err(invalid(
+                "classes are taken of a model's own outputs: a call with a task has others".to_owned(),
+            ));
+        }
+        let Some(task) = params.task else { return self.fit_tensors(model, signature, params, given) };
+        match self.loaded.iter().find(|own| own.task == task) {
+            Some(own) => Arc::clone(&own.handler).accept(model, params, given).map(Request::Task),
+            None => Err(self.cannot(model, signature, task)),
+        }
+    }
+
+    fn fit_tensors(
+        &self,
+        model: &ModelName,
+        signature: &Signature,
+        params: &InferParams,
+        given: Vec<Tensor>,
+    ) -> Result<Request, Fault> {
+        let fitting = check(model, signature, &self.limits, given, &params.outputs)?;
+        let mut classes = vec![None; fitting.wanted.len()];
+        for (name, count) in &params.classification {
+            let at = fitting.wanted.iter().position(|output| signature.outputs[*output].name == *name);
+            let Some(at) = at else {
+                let name = clipped(name, 64);
+                return Err(invalid(format!(
+                    "classes of {name:?} are asked for, which is no output of this call"
+                )));
+            };
+            let datatype = signature.outputs[fitting.wanted[at]].datatype;
+            if *count == 0 {
+                return Err(invalid(format!("0 classes of {name:?} are asked for: ask for at least 1")));
+            }
+            if !numbers::is_number(datatype) {
+                return Err(invalid(format!(
+                    "the output {name:?} of {model} is {datatype}: only numbers have classes"
+                )));
+            }
+            classes[at] = Some(*count);
+        }
+        let rows = rows(signature, &fitting.inputs);
+        Ok(Request::Tensors { fitting, classes, rows })
+    }
+
+    fn cannot(&self, model: &ModelName, signature: &Signature, task: Task) -> Fault {
+        let section = task.as_str();
+        let what = KINDS.iter().find(|kind| kind.task == task).map_or(section, |kind| kind.input);
+        let can = match &self.list()[..] {
+            [] => "its own tensors alone".to_owned(),
+            tasks => {
+                let names: Vec<_> = tasks.iter().map(|task| task.as_str()).collect();
+                format!("its own tensors, and {}", names.join(", "))
+            }
+        };
+        let inputs: Vec<_> = signature.inputs.iter().take(8).map(|spec| spec.name.as_str()).collect();
+        invalid(format!(
+            "{model} takes no {}: it takes {can} ({}); a section [{section}] in its model.toml makes it take {what}",
+            what.trim_start_matches("an "),
+            inputs.join(", ")
+        ))
+    }
+
+    /// Does what a request asks for.
+    ///
+    /// # Errors
+    /// See [`TaskError`].
+    pub fn run(&self, request: &Request, turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
+        match request {
+            Request::Tensors { fitting, classes, rows } => {
+                let outputs = turn.run(&fitting.inputs, &fitting.wanted, *rows)?;
+                turn.finish(|| self.classified(fitting, classes, outputs))
+            }
+            Request::Task(TaskRequest(work)) => work(turn),
+        }
+    }
+
+    /// The names of an output's elements.
+    fn labels_of(&self, output: usize) -> &[String] {
+        match self.labels.get(&output) {
+            Some(labels) => labels,
+            None => {
+                let mut labels = self.loaded.iter().map(|own| own.handler.labels_of(output));
+                labels.find(|labels| !labels.is_empty()).unwrap_or_default()
+            }
+        }
+    }
+
+    /// The wanted outputs of a request, with classes in the place of those of which they are asked for.
+    ///
+    /// # Errors
+    /// An output has no classes.
+    pub fn classified(
+        &self,
+        fitting: &TensorRequest,
+        classes: &[Option<u32>],
+        outputs: Vec<Tensor>,
+    ) -> Result<Vec<Tensor>, TaskError> {
+        if classes.iter().all(Option::is_none) {
+            return Ok(outputs);
+        }
+        let one = |((output, count), index): ((Tensor, &Option<u32>), &usize)| match count {
+            None => Ok(output),
+            Some(count) => {
+                let labels = self.labels_of(*index);
+                classes::largest(&output, *count, labels, self.has_rows).map_err(TaskError::from)
+            }
+        };
+        outputs.into_iter().zip(classes).zip(&fitting.wanted).map(one).collect()
+    }
+}
+
+/// How many things of one kind a call brings: the first dimension, where it varies and is the same in every input.
+fn rows(signature: &Signature, inputs: &[Tensor]) -> u64 {
+    let varies = signature.inputs.iter().all(|spec| spec.shape.first().is_some_and(|dim| *dim < 0));
+    let mut firsts = inputs.iter().map(|input| input.shape.dims().first().copied().unwrap_or(0));
+    match firsts.next() {
+        Some(first) if varies && first > 0 && firsts.all(|other| other == first) => first,
+        _ => 1,
+    }
+}
+
+/// The one input of a task, by the first of these names that is there, and which of them it is.
+fn only_input(
+    model: &ModelName,
+    task: Task,
+    names: &[&str],
+    mut given: Vec<Tensor>,
+) -> Result<(usize, Tensor), Fault> {
+    let takes = || format!("{model} takes one input of BYTES for {}: {}", task.as_str(), names.join(" or "));
+    let (Some(tensor), true) = (given.pop(), given.is_empty()) else { return Err(invalid(takes())) };
+    let Some(which) = names.iter().position(|name| *name == tensor.name) else {
+        return Err(invalid(takes()));
+    };
+    if tensor.datatype != lineside_wire::Datatype::Bytes {
+        return Err(invalid(format!("{}, but {} was sent", takes(), tensor.datatype)));
+    }
+    Ok((which, tensor))
+}
+
+/// Which of a task's outputs are wanted, in this order; all, when none is named.
+fn wanted(model: &ModelName, task: Task, names: &[&str], asked: &[String]) -> Result<Vec<usize>, Fault> {
+    if asked.is_empty() {
+        return Ok((0..names.len()).collect());
+    }
+    let mut wanted = Vec::with_capacity(names.len());
+    for name in asked {
+        match names.iter().position(|known| known == name) {
+            Some(at) if !wanted.contains(&at) => wanted.push(at),
+            _ => {
+                let name = clipped(name, 64);
+                let gives = names.join(", ");
+                return Err(invalid(format!(
+                    "{model} gives {gives} for {}, each once: not {name:?}",
+                    task.as_str()
+                )));
+            }
+        }
+    }
+    Ok(wanted)
+}
+
+/// A parameter that is a whole number of this range.
+fn whole(params: &InferParams, name: &str, max: u32) -> Result<Option<u32>, Fault> {
+    let number = match params.parameters.get(name) {
+        None => return Ok(None),
+        Some(Parameter::Integer(number)) => u32::try_from(*number).ok(),
+        Some(Parameter::Unsigned(number)) => u32::try_from(*number).ok(),
+        Some(Parameter::Bool(_) | Parameter::Number(_) | Parameter::Text(_)) => None,
+    };
+    match number {
+        Some(number) if (1..=max).contains(&number) => Ok(Some(number)),
+        _ => Err(invalid(format!("the parameter {name} is a whole number of 1 to {max}"))),
+    }
+}
+
+/// A parameter that is a number.
+fn number(params: &InferParams, name: &str) -> Result<Option<f32>, Fault> {
+    let number = match params.parameters.get(name) {
+        None => return Ok(None),
+        Some(Parameter::Integer(number)) => *number as f32,
+        Some(Parameter::Unsigned(number)) => *number as f32,
+        Some(Parameter::Number(number)) => *number as f32,
+        Some(Parameter::Bool(_) | Parameter::Text(_)) => f32::NAN,
+    };
+    if number.is_finite() {
+        Ok(Some(number))
+    } else {
+        Err(invalid(format!("the parameter {name} is a number, as 0.5")))
+    }
+}
+
+fn invalid(text: String) -> Fault {
+    Fault::new(FaultCode::InvalidParams, text)
+}
