@@ -8,8 +8,10 @@
 //! The engine runs nothing. Each job stays a row of the member that took it, and that member runs it. While it is off, its
 //! jobs are taken over: whoever changes the holder in the engine has the job. The first end that the engine has counts.
 
+mod address;
 mod copies;
 mod keeper;
+#[cfg_attr(not(feature = "replication"), path = "engine/disabled.rs")]
 mod nats;
 mod rules;
 #[cfg(test)]
@@ -20,10 +22,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+pub use address::{EngineSecret, NatsConfig, Password, check_servers};
 pub use keeper::{Elsewhere, Keeper};
-pub use nats::{EngineSecret, NatsConfig, Password, check_servers};
 
 pub(crate) use copies::{Copies, End};
+
+const NO_REPLICATION: &str =
+    "this lineside was built without job replication: build it with `--features replication`";
+
+/// Checks that this build can replicate jobs.
+///
+/// # Errors
+/// It was built without the feature; the text says so.
+pub fn check_replication() -> Result<(), String> {
+    if cfg!(feature = "replication") { Ok(()) } else { Err(NO_REPLICATION.to_owned()) }
+}
 
 /// What a call of an engine gives.
 pub(crate) type Reply<'a, T> = BoxFuture<'a, Result<T, EngineError>>;

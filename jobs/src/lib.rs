@@ -18,6 +18,11 @@
 //! | where servers are set up for it, a job survives its machine | its copy is there before [`JobStore::submit`] returns |
 //! | nothing fails in silence | every try's reason is kept with the job until it is deleted |
 
+#![cfg_attr(
+    not(feature = "replication"),
+    allow(dead_code, reason = "some helpers serve the NATS client alone")
+)]
+
 mod engine;
 mod head;
 mod id;
@@ -29,7 +34,8 @@ mod sqlite;
 mod store;
 
 pub use engine::{
-    Elsewhere, EngineSecret, EngineStatus, Keeper, NatsConfig, Password, Replica, ReplicaState, check_servers,
+    Elsewhere, EngineSecret, EngineStatus, Keeper, NatsConfig, Password, Replica, ReplicaState,
+    check_replication, check_servers,
 };
 pub use id::{InvalidJobId, JobId};
 pub use job::{Answer, Attempt, Document, Job, Kind, NewDocument, NewJob, Owner, Request, Status, Webhook};

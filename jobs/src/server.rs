@@ -13,6 +13,7 @@ mod process;
 mod program;
 mod settings;
 #[cfg(test)]
+#[cfg(feature = "replication")]
 mod tests;
 
 use std::{path::PathBuf, time::Duration};

@@ -14,7 +14,7 @@ const OUTPUT_BYTES_MAX: usize = 8 << 20;
 /// A job.
 #[derive(Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Job")]
-pub struct Prediction {
+pub(crate) struct Prediction {
     id: String,
     /// The model that it runs.
     model: String,
@@ -123,7 +123,7 @@ pub(super) fn revision(job: &Job) -> String {
 
 impl Prediction {
     /// The document of a job; with its answer, if that is there.
-    pub fn of(job: &Job, answer: Option<&Answer>) -> Self {
+    pub(crate) fn of(job: &Job, answer: Option<&Answer>) -> Self {
         let path = path(job);
         let last = job.attempts.last();
         let is_over = matches!(job.status, Status::Failed | Status::Canceled);
@@ -171,7 +171,7 @@ impl Prediction {
     }
 
     /// The same as JSON.
-    pub fn json(&self) -> Box<RawValue> {
+    pub(crate) fn json(&self) -> Box<RawValue> {
         serde_json::value::to_raw_value(self).expect("texts and numbers")
     }
 }

@@ -35,7 +35,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.');
 
 /// A request without a body, which any gateway can pass on to the one that keeps the job.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum JobRequest {
+pub enum JobRequest {
     List(JobFilter),
     /// A job's document; with a [`Watch`], once it has changed.
     Get(JobId, Option<Watch>),
@@ -62,7 +62,7 @@ pub(crate) enum JobRequest {
 
 /// Which jobs a list has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct JobFilter {
+pub struct JobFilter {
     limit: Option<u32>,
     status: Option<(&'static str, &'static [Status])>,
     pub(super) cursor: Option<Position>,
@@ -77,7 +77,7 @@ pub struct Watch {
 
 /// An uploaded file, or a result file of a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FileId {
+pub struct FileId {
     pub(super) id: JobId,
     pub(super) of_batch: Option<ResultFile>,
 }

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use lineside_jobs::{EngineSecret, NatsConfig, Password, check_servers};
+use lineside_jobs::{EngineSecret, NatsConfig, Password, check_replication, check_servers};
 
 /// How jobs are kept and run: the section `[jobs]` of the settings file.
 #[derive(Clone, Debug, PartialEq)]
@@ -50,6 +50,10 @@ impl JobsConfig {
     /// # Errors
     /// These servers cannot keep copies of jobs: which setting is wrong, and why.
     pub fn check(&self) -> Result<(), (&'static str, String)> {
+        if self.is_copied() {
+            let setting = if self.engine.is_empty() { "jobs.nats" } else { "jobs.engine" };
+            check_replication().map_err(|why| (setting, why))?;
+        }
         check_servers(&self.nats).map_err(|why| ("jobs.nats", why))?;
         check_members(&self.engine).map_err(|why| ("jobs.engine", why))?;
         let why = match (&*self.engine, &*self.nats, &self.engine_secret) {

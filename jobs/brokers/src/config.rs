@@ -5,13 +5,6 @@ use std::{
     time::Duration,
 };
 
-use crate::{
-    kafka,
-    mqtt::{self, sparkplug::fits_topic},
-    rabbitmq, redis,
-    server::Server,
-};
-
 /// One `[[brokers]]` of the settings file.
 #[derive(Clone, Debug, PartialEq)]
 pub struct BrokerConfig {
@@ -81,6 +74,12 @@ impl Kind {
             Self::Kafka => "kafka",
         }
     }
+
+    /// Says that this build cannot connect to brokers of this kind.
+    pub(crate) fn missing_feature(self) -> String {
+        let feature = if self == Self::Mqtt3 { Self::Mqtt } else { self }.as_str();
+        format!("this lineside was built without {feature}: build it with `--features {feature}`")
+    }
 }
 
 /// What becomes of a file that is done.
@@ -126,20 +125,31 @@ impl BrokerConfig {
         if self.sparkplug_host.is_some() && self.sparkplug.is_none() {
             return Err("sparkplug_host needs a group in sparkplug".to_owned());
         }
+        #[cfg(feature = "mqtt")]
         for (key, name) in [("sparkplug", &self.sparkplug), ("sparkplug_host", &self.sparkplug_host)] {
-            if name.as_deref().is_some_and(|name| name.is_empty() || !name.chars().all(fits_topic)) {
+            if name
+                .as_deref()
+                .is_some_and(|name| name.is_empty() || !name.chars().all(crate::mqtt::sparkplug::fits_topic))
+            {
                 return Err(format!("{key} must be a name without '/', '+', '#' and control characters"));
             }
         }
         match self.kind {
             Kind::Folder if self.directory().is_absolute() => Ok(()),
             Kind::Folder => Err("url must be an absolute path, such as /srv/pictures".to_owned()),
-            Kind::Mqtt | Kind::Mqtt3 => Server::of(&self.url, mqtt::SCHEMES).map(drop),
-            Kind::RabbitMq => Server::of(&self.url, rabbitmq::SCHEMES).map(drop),
-            Kind::Kafka => kafka::check(self),
+            #[cfg(feature = "mqtt")]
+            Kind::Mqtt | Kind::Mqtt3 => crate::server::Server::of(&self.url, crate::mqtt::SCHEMES).map(drop),
+            #[cfg(feature = "rabbitmq")]
+            Kind::RabbitMq => crate::server::Server::of(&self.url, crate::rabbitmq::SCHEMES).map(drop),
+            #[cfg(feature = "kafka")]
+            Kind::Kafka => crate::kafka::check(self),
+            #[cfg(feature = "redis")]
             Kind::Redis => {
-                Server::of(&self.url, redis::SCHEMES).and_then(|server| redis::database(&server)).map(drop)
+                crate::redis::database(&crate::server::Server::of(&self.url, crate::redis::SCHEMES)?)
+                    .map(drop)
             }
+            #[allow(unreachable_patterns, reason = "with all features every kind has its arm")]
+            kind => Err(kind.missing_feature()),
         }
     }
 

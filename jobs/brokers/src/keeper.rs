@@ -2,16 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join_all;
 use lineside_jobs::{JobStore, Owner};
 use lineside_wire::NodeId;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    BrokerConfig, BrokerStatus, Kind, folder, kafka,
-    mqtt::{self, sparkplug::EdgeNodes},
-    rabbitmq, redis,
+    BrokerConfig, BrokerStatus, Kind, folder,
     session::{self, Connection, Desk, Link, Lost},
     standing::Standing,
 };
@@ -56,11 +54,18 @@ impl Brokers {
     /// Carries messages and answers until it is dropped, which loses none. From `leaving` on, no further message is taken.
     pub async fn run(&self, store: &Arc<dyn JobStore>, leaving: &CancellationToken) {
         let owner = Owner::Certificate(self.member.id);
-        let edge_nodes = EdgeNodes::of(self.all.iter().map(|(config, _)| config));
+        #[cfg(feature = "mqtt")]
+        let edge_nodes = crate::mqtt::sparkplug::EdgeNodes::of(self.all.iter().map(|(config, _)| config));
         let bytes_max = self.bytes_max;
-        let desk = |(config, standing)| {
-            let results = edge_nodes.results(config);
-            Desk { config, standing, store, owner, bytes_max, leaving, results }
+        let desk = |(config, standing)| Desk {
+            config,
+            standing,
+            store,
+            owner,
+            bytes_max,
+            leaving,
+            #[cfg(feature = "mqtt")]
+            results: edge_nodes.results(config),
         };
         let desks: Vec<_> = self.all.iter().map(|(config, standing)| desk((config, standing))).collect();
         let kept = desks.iter().map(|desk| async move {
@@ -71,14 +76,26 @@ impl Brokers {
                     keep(desk, async || folder::connect(config, &self.member, &workers, bytes_max).await)
                         .await;
                 }
-                Kind::Mqtt => keep(desk, async || mqtt::v5::connect(config, &self.member).await).await,
-                Kind::Mqtt3 => keep(desk, async || mqtt::v3::connect(config, &self.member).await).await,
-                Kind::RabbitMq => keep(desk, async || rabbitmq::connect(config).await).await,
-                Kind::Kafka => keep(desk, async || kafka::connect(config, &self.member).await).await,
-                Kind::Redis => keep(desk, async || redis::connect(config, &self.member).await).await,
+                #[cfg(feature = "mqtt")]
+                Kind::Mqtt => keep(desk, async || crate::mqtt::v5::connect(config, &self.member).await).await,
+                #[cfg(feature = "mqtt")]
+                Kind::Mqtt3 => {
+                    keep(desk, async || crate::mqtt::v3::connect(config, &self.member).await).await;
+                }
+                #[cfg(feature = "rabbitmq")]
+                Kind::RabbitMq => keep(desk, async || crate::rabbitmq::connect(config).await).await,
+                #[cfg(feature = "kafka")]
+                Kind::Kafka => keep(desk, async || crate::kafka::connect(config, &self.member).await).await,
+                #[cfg(feature = "redis")]
+                Kind::Redis => keep(desk, async || crate::redis::connect(config, &self.member).await).await,
+                #[allow(unreachable_patterns, reason = "with all features every kind has its arm")]
+                _ => desk.standing.lost(config.kind.missing_feature()),
             }
         });
-        join(join_all(kept), edge_nodes.run(&desks, &self.member)).await;
+        let kept = join_all(kept);
+        #[cfg(feature = "mqtt")]
+        let kept = futures_util::future::join(kept, edge_nodes.run(&desks, &self.member));
+        kept.await;
         // There are none.
         std::future::pending::<()>().await;
     }

@@ -22,21 +22,30 @@
 //! 1. A module with a `connect` that gives a [`Connection`](session::Connection): a channel of messages, a
 //!    [`Link`](session::Link) that acknowledges messages and sends answers, and the task that reads. It promises no more
 //!    than that; what is done in which order, again, or not at all is `session`'s.
-//! 2. A [`Kind`], and its arm in `keeper`. Settings of its own are fields of [`BrokerConfig`], and rows of
-//!    `member/src/config/brokers.rs`.
+//! 2. A [`Kind`], its arm in `keeper`, and a cargo feature here and in `cli`. Settings of its own are fields of
+//!    [`BrokerConfig`], and rows of `member/src/config/brokers.rs`.
 //! 3. A story in `tests/brokers` with the real server, which is killed half way, and another client library than ours.
 //! 4. A section in `docs/guides/other-brokers.md` with an example that can be copied.
 //!
 //! This crate knows no HTTP connection and no model: a job is a stored request for one of the gateway's routes.
 
+#![cfg_attr(
+    not(all(feature = "kafka", feature = "mqtt", feature = "rabbitmq", feature = "redis")),
+    allow(dead_code, reason = "each broker uses a part of what they share")
+)]
+
 mod config;
 mod folder;
 mod hash;
 mod hex;
+#[cfg(feature = "kafka")]
 mod kafka;
 mod keeper;
+#[cfg(feature = "mqtt")]
 mod mqtt;
+#[cfg(feature = "rabbitmq")]
 mod rabbitmq;
+#[cfg(feature = "redis")]
 mod redis;
 mod request;
 mod server;

@@ -40,6 +40,7 @@ use crate::{
     hash::hash,
     hex::{from_hex, to_hex},
     request::Content,
+    request::UNCONFIRMED_BYTES_MAX,
     server::{Server, Stream, password},
     session::{CONNECT_WITHIN, Lost, MESSAGE_BYTES_MAX, Message},
 };
@@ -53,9 +54,6 @@ const WAITING_MAX: usize = 2000;
 
 /// Bytes of those among them that must not be lost: as many of the longest as Mosquitto sends ahead, which are 20.
 const WAITING_BYTES_MAX: usize = 20 * MESSAGE_BYTES_MAX;
-
-/// Longest message of those that come without a limit to their number.
-pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 64 << 10;
 
 /// Longest packet of the protocol.
 const PACKET_BYTES_MAX: usize = (256 << 20) - 1;

@@ -12,7 +12,8 @@ use lineside_jobs::Request;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
 
-use crate::mqtt::UNCONFIRMED_BYTES_MAX;
+/// Longest MQTT message with QoS 0: those come without a limit to their number.
+pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 64 << 10;
 
 /// What a picture begins with.
 const PICTURES: [&[u8]; 5] = [b"\xff\xd8\xff", b"\x89PNG", b"BM", b"II*\0", b"MM\0*"];

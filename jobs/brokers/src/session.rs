@@ -27,7 +27,6 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     BrokerConfig, Kind,
     hex::to_hex,
-    mqtt::sparkplug::Results,
     request::{self, Asked, Content},
     standing::Standing,
 };
@@ -170,7 +169,8 @@ pub(crate) struct Desk<'a> {
     /// Rings when no further message shall be taken.
     pub(crate) leaving: &'a CancellationToken,
     /// Where people see the results as well.
-    pub(crate) results: Option<Results>,
+    #[cfg(feature = "mqtt")]
+    pub(crate) results: Option<crate::mqtt::sparkplug::Results>,
 }
 
 /// Carries messages and answers until the connection is lost.
@@ -430,6 +430,7 @@ async fn tell<L: Link>(link: &L, notice: &Notice, desk: &Desk<'_>) -> Result<(),
     }
     // Without an answer, its store fails: it is told again later.
     let Some(answer) = answer_of(&notice.job, desk).await else { return Ok(()) };
+    #[cfg(feature = "mqtt")]
     if let Some(results) = &desk.results {
         results.take(notice, &answer);
     }
@@ -450,6 +451,7 @@ async fn tell<L: Link>(link: &L, notice: &Notice, desk: &Desk<'_>) -> Result<(),
 }
 
 async fn settle(notice: &Notice, again_at: Option<UnixMs>, desk: &Desk<'_>) {
+    #[cfg(feature = "mqtt")]
     if let Some(results) = desk.results.as_ref().filter(|_| again_at.is_none()) {
         results.settled(notice.id);
     }

@@ -2,7 +2,6 @@
 //!
 //! A publish during an election is refused or lost. It is repeated under the same message id, which the servers take once.
 
-mod address;
 mod connection;
 
 use std::{
@@ -22,9 +21,7 @@ use futures_util::TryStreamExt as _;
 use lineside_wire::ClusterId;
 use tokio::time::{Instant, sleep};
 
-pub use address::{EngineSecret, NatsConfig, Password, check_servers};
-
-use super::{Engine, EngineError, EngineStatus, Record, Reply};
+use super::{Engine, EngineError, EngineStatus, NatsConfig, Record, Reply};
 
 /// How long a call goes on trying: an election takes up to five seconds. An outage that lasts longer already is told at once.
 const PATIENCE: Duration = Duration::from_secs(8);

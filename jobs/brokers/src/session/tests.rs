@@ -84,6 +84,7 @@ impl Plant {
             owner: Owner::Anybody,
             bytes_max: 1000,
             leaving: &self.leaving,
+            #[cfg(feature = "mqtt")]
             results: None,
         }
     }

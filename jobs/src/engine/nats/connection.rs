@@ -14,11 +14,11 @@ use async_nats::{
 use lineside_certs::{outside_client_config, system_roots};
 use tokio::time::{Instant, sleep};
 
-use super::{
-    ANSWER_WITHIN, Handle, Nats,
+use super::{ANSWER_WITHIN, Handle, Nats};
+use crate::engine::{
+    Replica, ReplicaState,
     address::{Address, NatsConfig, Password},
 };
-use crate::engine::{Replica, ReplicaState};
 
 /// How often it is looked how the servers are.
 const LOOK: Duration = Duration::from_secs(1);
