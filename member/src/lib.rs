@@ -46,7 +46,7 @@
 
 mod authority;
 mod cluster;
-pub mod config;
+
 mod engine;
 mod error;
 mod gateway;
@@ -68,6 +68,8 @@ use self::{
     error::OrFail as _,
     lifecycle::{bootstrap, data_dir, panic_hook, signals, start, stop},
 };
+
+pub use lineside_member_config as config;
 
 pub use self::{
     cluster::{

@@ -23,7 +23,7 @@
 //!    [`Link`](session::Link) that acknowledges messages and sends answers, and the task that reads. It promises no more
 //!    than that; what is done in which order, again, or not at all is `session`'s.
 //! 2. A [`Kind`], its arm in `keeper`, and a cargo feature here and in `cli`. Settings of its own are fields of
-//!    [`BrokerConfig`], and rows of `member/src/config/brokers.rs`.
+//!    [`BrokerConfig`], and rows of `member/config/src/brokers.rs`.
 //! 3. A story in `tests/brokers` with the real server, which is killed half way, and another client library than ours.
 //! 4. A section in `docs/guides/other-brokers.md` with an example that can be copied.
 //!

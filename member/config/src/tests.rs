@@ -18,7 +18,7 @@ fn only_mistake(text: &str) -> Mistake {
 }
 
 fn in_repository(path: &str) -> String {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(path);
     std::fs::read_to_string(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
 }
 
@@ -252,7 +252,7 @@ fn the_sample_file_is_what_the_code_would_write_and_loads_as_the_defaults() {
 
 #[test]
 fn every_other_sample_loads() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/config");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/config");
     let mut samples = 0;
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();

@@ -3,14 +3,16 @@
 //! Every setting is one row of `keys::KEYS`, which knows its name, what is allowed and what it means. The sample
 //! file, `config show`, the messages about mistakes and the test of the documentation all come from that table.
 
+#![expect(missing_docs, reason = "some items are public for `lineside-member` only")]
+
 mod brokers;
 mod error;
 mod keys;
 mod load;
-pub(crate) mod merge;
+pub mod merge;
 mod pushed;
 mod reload;
-pub(crate) mod revisions;
+pub mod revisions;
 mod setting;
 mod show;
 #[cfg(test)]
@@ -215,7 +217,7 @@ pub enum LogFormat {
 
 impl Member {
     /// [`Self::labels`] by their names: `line=4`, or a word alone.
-    pub(crate) fn labels_by_name(&self) -> BTreeMap<String, String> {
+    pub fn labels_by_name(&self) -> BTreeMap<String, String> {
         let labels = self.labels.iter().map(|label| {
             let (name, value) = label.split_once('=').unwrap_or((label, ""));
             (name.trim().to_owned(), value.trim().to_owned())

@@ -77,13 +77,13 @@ impl PushedSettings {
     }
 
     /// The path and the settings of the key guard, if it is set.
-    pub(crate) fn guard(&self) -> Option<(PathBuf, &'static [u8])> {
+    pub fn guard(&self) -> Option<(PathBuf, &'static [u8])> {
         let file = self.directory.join(GUARD_FILE);
         disk::is_there(&file).unwrap_or_default().then_some((file, GUARD.as_bytes()))
     }
 
     /// Sets or clears the key guard, and returns whether that is a change.
-    pub(crate) fn set_guard(&self, is_set: bool) -> io::Result<bool> {
+    pub fn set_guard(&self, is_set: bool) -> io::Result<bool> {
         if self.guard().is_some() == is_set {
             return Ok(false);
         }
@@ -209,7 +209,7 @@ fn remove(file: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::REPLACES_ALL;
+    use crate::REPLACES_ALL;
 
     fn pushed() -> (tempfile::TempDir, PushedSettings) {
         let home = tempfile::tempdir().expect("a directory");

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::merge::{REPLACES_ALL, entries, merge};
 
 /// Most revisions in a log. Pushes stop at half of it, so that two sides of a partition can always be merged.
-pub(crate) const REVISIONS_MAX: usize = 256;
+pub const REVISIONS_MAX: usize = 256;
 
 /// Most bytes in a log, which must fit one response of 2 MiB. Pushes stop at half of it, too.
 const LOG_BYTES_MAX: usize = 1 << 20;
@@ -36,7 +36,7 @@ pub fn next_counter(known: &[(u64, bool)]) -> u64 {
 /// The revisions that one member has. The caller verifies signatures before it inserts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct RevisionLog {
+pub struct RevisionLog {
     /// Oldest first.
     revisions: Vec<SettingsRevision>,
     applied: BTreeSet<RevisionId>,
@@ -46,26 +46,26 @@ pub(crate) struct RevisionLog {
 
 /// The next change of a member's pushed settings.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Update {
+pub struct Update {
     /// The settings after the change.
-    pub(crate) text: String,
+    pub text: String,
     /// The revisions that it applies; empty if there is nothing to do.
-    pub(crate) applies: Vec<RevisionId>,
+    pub applies: Vec<RevisionId>,
     /// Revisions that are invalid on this machine, with the reason.
-    pub(crate) invalid: Vec<(RevisionId, String)>,
+    pub invalid: Vec<(RevisionId, String)>,
 }
 
 impl RevisionLog {
-    pub(crate) fn revisions(&self) -> &[SettingsRevision] {
+    pub fn revisions(&self) -> &[SettingsRevision] {
         &self.revisions
     }
 
-    pub(crate) fn get(&self, id: RevisionId) -> Option<&SettingsRevision> {
+    pub fn get(&self, id: RevisionId) -> Option<&SettingsRevision> {
         self.revisions.iter().find(|revision| revision.header.id == id)
     }
 
     /// Adds revisions, replacing any of the same id.
-    pub(crate) fn insert(&mut self, new: impl IntoIterator<Item = SettingsRevision>) {
+    pub fn insert(&mut self, new: impl IntoIterator<Item = SettingsRevision>) {
         let all = self.revisions.drain(..).chain(new).map(|revision| (revision.header.id, revision));
         self.revisions = compact(all.collect());
         // Only the merge of three full partitions gets here. Every member drops the same ones.
@@ -77,13 +77,13 @@ impl RevisionLog {
     }
 
     /// Whether a revision would add anything: it is neither here nor superseded.
-    pub(crate) fn lacks(&self, revision: &SettingsRevision) -> bool {
+    pub fn lacks(&self, revision: &SettingsRevision) -> bool {
         let id = revision.header.id;
         self.get(id).is_none() && self.with(revision).iter().any(|kept| kept.header.id == id)
     }
 
     /// Checks that a new push comes after all known ones, and fits.
-    pub(crate) fn admit(&self, revision: &SettingsRevision) -> Result<(), String> {
+    pub fn admit(&self, revision: &SettingsRevision) -> Result<(), String> {
         if self.revisions.last().is_some_and(|last| revision.header.id.counter <= last.header.id.counter) {
             return Err("another push has finished in the meantime: push again".to_owned());
         }
@@ -96,16 +96,16 @@ impl RevisionLog {
         Ok(())
     }
 
-    pub(crate) fn is_applied(&self, id: RevisionId) -> bool {
+    pub fn is_applied(&self, id: RevisionId) -> bool {
         self.applied.contains(&id)
     }
 
-    pub(crate) fn set_applied(&mut self, id: RevisionId) {
+    pub fn set_applied(&mut self, id: RevisionId) {
         self.applied.insert(id);
     }
 
     /// Records a rollback. The revision is never applied here again.
-    pub(crate) fn set_rolled_back(&mut self, id: RevisionId) {
+    pub fn set_rolled_back(&mut self, id: RevisionId) {
         self.rolled_back.insert(id);
         if REVISIONS_MAX < self.rolled_back.len() {
             let unknown = self.rolled_back.iter().copied().find(|id| self.get(*id).is_none());
@@ -114,18 +114,18 @@ impl RevisionLog {
     }
 
     /// The revisions for this member that it has rolled back.
-    pub(crate) fn rolled_back(&self, labels: &Labels) -> Vec<&SettingsRevision> {
+    pub fn rolled_back(&self, labels: &Labels) -> Vec<&SettingsRevision> {
         self.selecting(labels).filter(|revision| self.rolled_back.contains(&revision.header.id)).collect()
     }
 
     /// The revisions for this member that it has yet to apply.
-    pub(crate) fn outstanding(&self, labels: &Labels) -> Vec<RevisionId> {
+    pub fn outstanding(&self, labels: &Labels) -> Vec<RevisionId> {
         let ids = self.selecting(labels).map(|revision| revision.header.id);
         ids.filter(|id| !self.applied.contains(id) && !self.rolled_back.contains(id)).collect()
     }
 
     /// Plans how to get from the current settings to the desired ones. `check` validates a text on this machine.
-    pub(crate) fn update(
+    pub fn update(
         &self,
         current: &str,
         labels: &Labels,
@@ -150,7 +150,7 @@ impl RevisionLog {
     }
 
     /// The entries in which the current settings differ from the applied revisions: edited by hand, or by an unsigned push.
-    pub(crate) fn drift(&self, current: &str, labels: &Labels) -> BTreeSet<String> {
+    pub fn drift(&self, current: &str, labels: &Labels) -> BTreeSet<String> {
         if self.selecting(labels).any(|revision| !self.applied.contains(&revision.header.id)) {
             // That one is reported itself, and may have superseded the revision that a current value comes from.
             return BTreeSet::new();
@@ -164,14 +164,14 @@ impl RevisionLog {
     }
 
     /// The entries of the current settings that no revision for this member sets, so that nobody can relay them.
-    pub(crate) fn unsigned(&self, current: &str, labels: &Labels) -> BTreeSet<String> {
+    pub fn unsigned(&self, current: &str, labels: &Labels) -> BTreeSet<String> {
         let signed: BTreeSet<_> =
             self.selecting(labels).flat_map(|revision| entries(&revision.text).into_keys()).collect();
         entries(current).into_keys().filter(|key| !signed.contains(key)).collect()
     }
 
     /// Whether the last word on `gateway.keys` is `required`, in a revision that is not in force here.
-    pub(crate) fn misses_required_keys(&self, labels: &Labels) -> bool {
+    pub fn misses_required_keys(&self, labels: &Labels) -> bool {
         let last = self
             .selecting(labels)
             .rev()
@@ -180,7 +180,7 @@ impl RevisionLog {
     }
 
     /// The newest revision that a member of an earlier release should have, and was not given.
-    pub(crate) fn undelivered(&self, node: NodeId, labels: &Labels) -> Option<RevisionId> {
+    pub fn undelivered(&self, node: NodeId, labels: &Labels) -> Option<RevisionId> {
         let missed = self.selecting(labels).rfind(|revision| !revision.header.delivered.contains(&node));
         missed.map(|revision| revision.header.id)
     }
@@ -211,7 +211,7 @@ impl RevisionLog {
 }
 
 /// Whether a revision sets `gateway.keys` to `required`; `None` if it leaves the key alone.
-pub(crate) fn requires_keys(revision: &SettingsRevision) -> Option<bool> {
+pub fn requires_keys(revision: &SettingsRevision) -> Option<bool> {
     let keys = entries(&revision.text).remove("gateway.keys");
     let is_required = keys.map(|keys| keys.as_str() == Some("required"));
     is_required.or_else(|| revision.text.starts_with(REPLACES_ALL).then_some(false))

@@ -22,7 +22,7 @@ pub(super) fn merges_brokers(settings: &str) -> bool {
 }
 
 /// Returns the pushed settings after one more push. Invalid TOML is returned unchanged, for the loader to report.
-pub(crate) fn merge(before: &str, push: &str) -> String {
+pub fn merge(before: &str, push: &str) -> String {
     let Ok(new) = push.parse::<Table>() else { return push.to_owned() };
     let before = if push.starts_with(REPLACES_ALL) { "" } else { before };
     let mut all = before.parse::<Table>().unwrap_or_default();
@@ -58,7 +58,7 @@ pub(crate) fn merge(before: &str, push: &str) -> String {
 }
 
 /// Lists what a text sets, in the units that a push replaces: `gateway.burst`, `brokers.NAME`, and `brokers` for `brokers = []`.
-pub(crate) fn entries(settings: &str) -> BTreeMap<String, Value> {
+pub fn entries(settings: &str) -> BTreeMap<String, Value> {
     let mut entries = BTreeMap::new();
     for (section, value) in settings.parse::<Table>().unwrap_or_default() {
         match value {
@@ -89,7 +89,7 @@ fn merge_by_name(before: Vec<Value>, mut new: Vec<Value>) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{ConfigSource, InvalidConfig};
+    use crate::{ConfigSource, InvalidConfig};
 
     fn folder(name: &str, model: &str) -> String {
         format!(
