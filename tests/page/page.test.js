@@ -66,7 +66,7 @@ const [login] = await until("the greeting", () => /http:\/\/\S+#login=\S+/.exec(
 const page = await open(login);
 
 test("who has read nothing gets from the printed address to a first answer", async () => {
-  await page.getByRole("heading", { name: "Everything works" }).waitFor();
+  await page.getByRole("heading", { name: "Everything is healthy" }).waitFor();
   assert.equal(new URL(page.url()).hash, "", "the login is in no history");
   await page.getByRole("link", { name: "add", exact: true }).or(page.locator(".field", { hasText: "add" })).first().click();
   await page.getByRole("button", { name: "Run", exact: true }).click();
@@ -76,8 +76,8 @@ test("who has read nothing gets from the printed address to a first answer", asy
 test("the page makes the line with which a second machine joins, and sees it come", async () => {
   await page.getByRole("link", { name: "Machines" }).click();
   await page.getByRole("button", { name: "Add a machine" }).click();
-  await page.getByLabel("Its name").fill("weld");
-  await page.getByRole("button", { name: "Make the line" }).click();
+  await page.getByLabel("Name (optional)").fill("weld");
+  await page.getByRole("button", { name: "Create join command" }).click();
   const line = await page.locator(".panel pre").innerText();
   assert.match(line, /^lineside up --join ls1\./);
   await cluster.start("weld", line.split(" ").slice(1));
@@ -145,7 +145,7 @@ test("a text streams, and can be stopped", async () => {
   // The text may come to its own end first.
   if (await stop.isVisible()) await stop.click({ timeout: 5_000 }).catch(() => {});
   await page.getByRole("button", { name: "Ask" }).waitFor();
-  await page.getByText(/tokens?, .* a second/).waitFor();
+  await page.getByText(/tokens?, .* per second/).waitFor();
   await shot(page, "text");
 });
 
@@ -170,7 +170,7 @@ test("the snippets run as they stand", async () => {
 test("without a key the page looks, and changes and shows nothing of others", async () => {
   const anonymous = await open(`${cluster.http("press")}/#machines`);
   await anonymous.getByRole("heading", { name: "weld" }).waitFor();
-  assert.equal(await anonymous.getByRole("button", { name: /work|Shut down/ }).count(), 0);
+  assert.equal(await anonymous.getByRole("button", { name: /Cordon|Uncordon|Shut down/ }).count(), 0);
   await go(anonymous, "requests");
   await anonymous.locator(".list .link").first().click();
   assert.equal(await anonymous.locator(".more img, .more pre").count(), 0);
@@ -188,7 +188,7 @@ test("a key that may do everything with models cannot shut a machine down", asyn
   await go(other, "models/add");
   await other.getByRole("button", { name: "Unload" }).waitFor();
   await go(other, "machines");
-  assert.equal(await other.getByRole("button", { name: /work|Shut down/ }).count(), 0);
+  assert.equal(await other.getByRole("button", { name: /Cordon|Uncordon|Shut down/ }).count(), 0);
   const { result } = await cluster.call("cluster.members");
   const refused = await cluster.call("member.drain", { node: result.members[0].node }, key);
   assert.equal(refused.error.data.name, "PERMISSION_DENIED");
@@ -209,7 +209,7 @@ test("a long list shows its latest requests first, and all to whoever wants them
   const wrong = () => fetch(`${cluster.http("press")}/v2/models/none/infer`, { method: "POST", body: "{}" });
   for (let count = 0; count < 20; count++) assert.equal((await wrong()).status, 404);
   await page.getByRole("button", { name: /Show all/ }).first().click();
-  await page.getByRole("table", { name: "Last errors" }).locator("tbody tr").nth(19).waitFor();
+  await page.getByRole("table", { name: "Recent errors" }).locator("tbody tr").nth(19).waitFor();
 });
 
 test("a job can be followed and cancelled", async () => {
@@ -225,9 +225,9 @@ test("a job can be followed and cancelled", async () => {
 test("a cordoned machine takes no work until it is told to", async () => {
   await go(page, "machines");
   const weld = page.locator(".machine", { hasText: "weld" });
-  await weld.getByRole("button", { name: "Take no new work" }).click();
-  await weld.getByRole("button", { name: "Take work again" }).click();
-  await weld.getByRole("button", { name: "Take no new work" }).waitFor();
+  await weld.getByRole("button", { name: "Cordon", exact: true }).click();
+  await weld.getByRole("button", { name: "Uncordon" }).click();
+  await weld.getByRole("button", { name: "Cordon", exact: true }).waitFor();
 });
 
 test("a killed machine is silent, then down, and works again when it is back", async () => {
@@ -237,35 +237,35 @@ test("a killed machine is silent, then down, and works again when it is back", a
   const load = (async () => {
     while (!isOver) await fetch(`${cluster.http("press")}/v2/models/add/generate`, { method: "POST", body }).then((answer) => answer.text());
   })();
-  await page.locator(".field", { hasText: "a second" }).first().waitFor();
+  await page.locator(".field", { hasText: "per second" }).first().waitFor();
   await shot(page, "now");
   const began = Date.now();
   const since = () => `${((Date.now() - began) / 1000).toFixed(1)} s`;
   cluster.kill("weld");
-  await page.getByRole("heading", { name: /weld (gives no answer|is down)/ }).waitFor();
+  await page.getByRole("heading", { name: /weld (has not responded|has been down)/ }).waitFor();
   const silent = since();
-  await page.getByRole("heading", { name: /weld is down/ }).waitFor();
+  await page.getByRole("heading", { name: /weld has been down/ }).waitFor();
   console.log(`weld: silent after ${silent}, down after ${since()}`);
   await shot(page, "down");
   isOver = true;
   await load;
   await cluster.start("weld");
-  await page.getByRole("heading", { name: "Everything works" }).waitFor();
+  await page.getByRole("heading", { name: "Everything is healthy" }).waitFor();
 });
 
 test("a gateway that says nothing any more is told, with the time", async () => {
   const other = await open(`${cluster.http("paint")}/`);
-  await other.getByRole("heading", { name: "Everything works" }).waitFor();
+  await other.getByRole("heading", { name: "Everything is healthy" }).waitFor();
   const before = faults.length;
   // As a machine without power: its connections stand.
   cluster.kill("paint", "SIGSTOP");
-  await other.getByRole("heading", { name: /This gateway does not answer since/ }).waitFor();
+  await other.getByRole("heading", { name: /This gateway has not responded since/ }).waitFor();
   await go(other, "machines");
-  await other.locator(".lost", { hasText: "does not answer" }).waitFor();
+  await other.locator(".lost", { hasText: "has not responded" }).waitFor();
   await go(other, "now");
   cluster.kill("paint");
   await cluster.start("paint");
-  await other.getByRole("heading", { name: "Everything works" }).waitFor();
+  await other.getByRole("heading", { name: "Everything is healthy" }).waitFor();
   // A browser writes down each connection that it could not make.
   faults.splice(before, faults.length, ...faults.slice(before).filter((fault) => !/ERR_CONNECTION|WebSocket/.test(fault)));
   await other.context().close();
@@ -320,7 +320,7 @@ test("everything can be reached with the keyboard", async () => {
 test("the display above the line fills any screen", async () => {
   for (const [name, width, height] of [["1080p", 1920, 1080], ["4k", 3840, 2160], ["upright", 1080, 1920]]) {
     const wall = await open(`${cluster.http("press")}/#wall`, { viewport: { width, height } });
-    await wall.getByRole("heading", { name: "Everything works" }).waitFor();
+    await wall.getByRole("heading", { name: "Everything is healthy" }).waitFor();
     const fits = await wall.evaluate(() => document.documentElement.scrollHeight <= window.innerHeight);
     assert.ok(fits, `${name} scrolls`);
     await shot(wall, `wall-${name}`);
@@ -333,7 +333,7 @@ test("shutting a machine down asks first", async () => {
   const paint = page.locator(".machine", { hasText: "paint" });
   await paint.getByRole("button", { name: "Shut down" }).click();
   await paint.getByRole("button", { name: "Shut paint down" }).click();
-  await paint.getByText("has left").waitFor();
+  await paint.getByText("left", { exact: true }).waitFor();
 });
 
 test("an update after which images are rejected shows, until it is taken back", async () => {
