@@ -27,9 +27,9 @@ fn made() -> Value {
         "info": {
             "title": "Lineside",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "The methods of a Lineside gateway, by JSON-RPC 2.0 over HTTP (POST /rpc) and WebSocket (/rpc/ws). \
-                Over WebSocket there are also $/cancelRequest {\"id\"}, which takes a running call back, and \
-                $/unsubscribe {\"subscription\"}.",
+            "description": "The methods of a Lineside gateway, as JSON-RPC 2.0 over HTTP (POST /rpc) and \
+                            WebSocket (/rpc/ws). WebSocket adds $/cancelRequest {\"id\"}, which cancels a \
+                            running call, and $/unsubscribe {\"subscription\"}.",
             "license": {"name": "Apache-2.0"},
         },
         "servers": [server(Wire::Http), server(Wire::Socket)],

@@ -7,23 +7,21 @@ use serde_json::{Map, Value, json};
 
 use super::schemas::{named, schemas};
 
-const ABOUT: &str = "Lineside serves ONNX models on the machines that stand beside the line. Each gateway answers for the \
-    whole cluster. HEAD is taken wherever GET is. The same port serves gRPC: the Open Inference Protocol's service \
-    `inference.GRPCInferenceService`, `grpc.health.v1` and reflection.";
+const ABOUT: &str = "Lineside serves ONNX models on the machines beside a production line. Any gateway \
+                     serves the whole cluster. Every GET route also accepts HEAD. The same port serves gRPC: \
+                     the Open Inference Protocol's service `inference.GRPCInferenceService`, \
+                     `grpc.health.v1` and reflection.";
 
 /// The groups of operations, with their words.
 pub(super) const TAGS: [(&str, &str); 8] = [
-    (
-        "Inference",
-        "Run a model: the Open Inference Protocol v2 with Triton's extensions, and images as they are.",
-    ),
-    ("Jobs", "Requests that are taken now and answered later, in the form of Replicate's predictions."),
-    ("Models", "What models there are, what they take, what they have done."),
+    ("Inference", "Run a model: the Open Inference Protocol v2 with Triton's extensions, and image files."),
+    ("Jobs", "Asynchronous requests, in the format of Replicate's predictions."),
+    ("Models", "Model lists, metadata and statistics."),
     ("Repository", "Load and unload models on every node that has them."),
     ("Ollama", "The part of Ollama's API that language models and embeddings need."),
     ("OpenAI", "The part of OpenAI's API that language models and embeddings need."),
-    ("JSON-RPC", "One table of methods over POST and WebSocket; QUIC serves the same."),
-    ("Server", "Is it there, how is it, what does it say of itself."),
+    ("JSON-RPC", "The same methods over POST, WebSocket and QUIC."),
+    ("Server", "Health, metrics, logging and server metadata."),
 ];
 
 /// The whole document.
@@ -96,14 +94,14 @@ fn one(operation: &Operation, path: &str, (row, index): (usize, usize)) -> Value
 fn words(operation: &Operation, path: &str, index: usize) -> String {
     let mut words = vec![operation.text.to_owned()];
     if index > 0 && in_braces(path).count() == in_braces(operation.paths[0]).count() {
-        words.push(format!("Another path of {}.", operation.paths[0]));
+        words.push(format!("Alias of {}.", operation.paths[0]));
     }
     if let Some(permission) = operation.permission {
         let methods = permission.methods().join("` or `");
-        words.push(format!("A key that is scoped needs the method `{methods}`."));
+        words.push(format!("A scoped API key needs the method `{methods}`."));
     }
     if operation.is_free {
-        words.push("Open to everybody; no limit holds it back.".to_owned());
+        words.push("Needs no API key and is not rate-limited.".to_owned());
     }
     words.retain(|sentence| !sentence.is_empty());
     words.join(" ")
@@ -120,7 +118,7 @@ fn answers(operation: &Operation, path: &str) -> Value {
             names.extend(["RateLimit", "RateLimit-Policy"]);
         }
         let good = json!({
-            "description": "It is done.",
+            "description": "Success.",
             "headers": headers_named(&names),
             "content": content(operation.gives),
         });
@@ -130,7 +128,7 @@ fn answers(operation: &Operation, path: &str) -> Value {
     }
     if let Some(status) = operation.job_status() {
         let taken = json!({
-            "description": "It is taken as a job, whose document this is.",
+            "description": "Accepted as a job, which the body describes.",
             "content": content(&[("application/json", "Job")]),
         });
         answers.insert(status.to_string(), taken);
@@ -173,61 +171,67 @@ fn parameters() -> Value {
     let text = || json!({"type": "string"});
     json!({
         "Model": parameter("path", "model", text(), "The model's name."),
-        "Version": parameter("path", "version", text(), "A version of it; without, the latest that serves is meant."),
+        "Version": parameter("path", "version", text(), "The model's version; default: the latest that is \
+            served."),
         "Repository": parameter("path", "repository", text(), "Any name: there is one repository."),
         "Owner": parameter("path", "owner", text(), "Any name: there is one owner."),
         "JobId": parameter("path", "id", text(), "The id of a job."),
-        "Region": parameter("path", "region", text(), "The client's name for a region of shared memory."),
-        "PageFile": parameter("path", "file", text(), "A file of the page, as the page names it."),
-        "Prefer": parameter("header", "Prefer", text(), "`respond-async` makes a job of the request; `wait=5` waits so many seconds for its end."),
+        "Region": parameter("path", "region", text(), "The client's name for a shared memory region."),
+        "PageFile": parameter("path", "file", text(), "The name of a file of the web UI."),
+        "Prefer": parameter("header", "Prefer", text(), "`respond-async` submits the request as a job; \
+            `wait=5` waits up to 5 seconds for it to finish."),
         "IdempotencyKey": parameter("header", "Idempotency-Key", json!({"type": "string", "maxLength": 255}),
-            "The client's name for the request: sent again under the same name, it is the same job."),
-        "CancelAfter": parameter("header", "Cancel-After", text(), "After this time the job is cancelled, for example 6m."),
-        "NotBefore": parameter("header", "Not-Before", text(), "The job does not run before, for example 2026-12-24T06:00:00Z."),
+            "Submitting the same key again returns the same job."),
+        "CancelAfter": parameter("header", "Cancel-After", text(), "The job is cancelled after this \
+            duration, for example 6m."),
+        "NotBefore": parameter("header", "Not-Before", text(), "The earliest start time, for example \
+            2026-12-24T06:00:00Z."),
         "Priority": parameter("header", "X-Priority", json!({"type": "integer", "minimum": 1, "maximum": 255}),
-            "Whose turn comes first among jobs: 1 is the highest."),
-        "Webhook": parameter("header", "Webhook", text(), "Who is told of the job, by a POST."),
-        "WebhookEventsFilter": parameter("header", "Webhook-Events-Filter", text(), "Of what: `start, completed`."),
-        "Limit": parameter("query", "limit", json!({"type": "integer", "minimum": 1, "maximum": 1000}), "How many at most."),
-        "AfterId": parameter("query", "after", text(), "Where the list goes on: the last `id` of the one before."),
-        "Cursor": parameter("query", "cursor", text(), "Where the list goes on: from `next`."),
+            "The job's priority: 1 is the highest."),
+        "Webhook": parameter("header", "Webhook", text(), "The URL that receives job notifications by POST."),
+        "WebhookEventsFilter": parameter("header", "Webhook-Events-Filter", text(), "The events to send: `start, completed`."),
+        "Limit": parameter("query", "limit", json!({"type": "integer", "minimum": 1, "maximum": 1000}), "Maximum number of entries."),
+        "AfterId": parameter("query", "after", text(), "Pagination cursor: the last `id` of the previous \
+            page."),
+        "Cursor": parameter("query", "cursor", text(), "Pagination cursor, from `next`."),
         "JobStatus": parameter("query", "status", json!({"type": "string", "enum": ["starting", "processing", "succeeded", "failed", "canceled"]}),
             "Only jobs in this state."),
-        "After": parameter("query", "after", text(), "A `revision`: the answer waits until the job has another one."),
+        "After": parameter("query", "after", text(), "A `revision`: the request waits until the job has a \
+            different one."),
         "WaitMs": parameter("query", "wait_ms", json!({"type": "integer", "minimum": 0, "maximum": 60000}),
-            "For so long at most, in milliseconds."),
-        "TopK": parameter("query", "top_k", json!({"type": "integer", "minimum": 1, "maximum": 1000}), "How many labels, or boxes, at most."),
-        "Threshold": parameter("query", "threshold", json!({"type": "number"}), "Leave out what scores less."),
+            "Maximum wait, in milliseconds."),
+        "TopK": parameter("query", "top_k", json!({"type": "integer", "minimum": 1, "maximum": 1000}), "Maximum number of labels or boxes."),
+        "Threshold": parameter("query", "threshold", json!({"type": "number"}), "Omit results with a lower score."),
         "Verdict": parameter("query", "verdict", json!({"type": "string", "enum": ["", "1", "0"]}),
-            "Give the verdict alone, as text."),
+            "Return only the verdict, as text."),
         "Verbose": parameter("query", "verbose", json!({"type": "string", "enum": ["", "1", "0"]}),
-            "Tell check by check, as text: `[+]name ok`, `[-]name failed: reason`."),
-        "Exclude": parameter("query", "exclude", text(), "Leave the check of this name out; may be given several times."),
+            "List each check, as text: `[+]name ok`, `[-]name failed: reason`."),
+        "Exclude": parameter("query", "exclude", text(), "Skip the check with this name; can be repeated."),
         "Explain": parameter("query", "explain", json!({"type": "string", "enum": ["", "1", "0"]}),
-            "Tell in X-Lineside-Flight which node worked, how often it was tried, how long it took. X-Explain: 1 does \
-             the same."),
+            "Report the node, attempts and timings in X-Lineside-Flight. X-Explain: 1 does the same."),
         "RequestId": parameter("header", "X-Request-Id", json!({"type": "string", "maxLength": 128}),
-            "The client's own id for the request; without, one is made."),
+            "The client's id for the request; generated if omitted."),
         "RequestTimeoutMs": parameter("header", "X-Request-Timeout-Ms", json!({"type": "integer", "minimum": 1}),
-            "How long the answer is waited for, in milliseconds."),
+            "The request timeout, in milliseconds."),
         "Traceparent": parameter("header", "traceparent", text(), "W3C Trace Context."),
         "Affinity": parameter("header", "X-Lineside-Affinity", json!({"type": "string", "maxLength": 128}),
-            "Requests with the same key go to the same node while it has room."),
+            "Requests with the same key go to the same node while it has capacity."),
         "InferenceHeaderContentLength": parameter("header", "Inference-Header-Content-Length",
-            json!({"type": "integer", "minimum": 0}), "How many bytes of the body are JSON; without, all are."),
+            json!({"type": "integer", "minimum": 0}), "The length of the JSON in the body, in bytes; \
+                default: the whole body."),
     })
 }
 
 fn headers() -> Value {
     let header = |schema: &str, about: &str| json!({"schema": {"type": schema}, "description": about});
     json!({
-        "X-Request-Id": header("string", "The request's id, in the log too."),
-        "X-Lineside-Node": header("string", "The node that worked."),
-        "X-Lineside-Attempts": header("integer", "How many nodes were tried."),
-        "X-Lineside-Flight": header("string", "The flight record as JSON, where it was asked for."),
-        "RateLimit": header("string", "What is left of the limits, where there are any."),
-        "RateLimit-Policy": header("string", "The limits themselves."),
-        "Retry-After": header("integer", "Seconds after which another try can help."),
+        "X-Request-Id": header("string", "The request's id, which also appears in the log."),
+        "X-Lineside-Node": header("string", "The node that ran the request."),
+        "X-Lineside-Attempts": header("integer", "The number of attempts."),
+        "X-Lineside-Flight": header("string", "The flight record as JSON, if requested."),
+        "RateLimit": header("string", "The remaining quota, if rate limits apply."),
+        "RateLimit-Policy": header("string", "The rate limits that apply."),
+        "Retry-After": header("integer", "Seconds to wait before a retry."),
     })
 }
 
@@ -239,23 +243,23 @@ fn headers_named(names: &[&str]) -> Value {
 
 /// The statuses of errors, and what each means.
 const REFUSALS: [(u16, &str); 17] = [
-    (400, "The request is wrong; the words say where."),
-    (401, "A key is needed, or the one that was sent is not valid."),
-    (403, "The key does not allow this."),
+    (400, "The request is invalid; the message says why."),
+    (401, "The API key is missing or invalid."),
+    (403, "The API key does not allow this."),
     (404, "The cluster does not have this model or version."),
-    (408, "The body stopped coming, or took too long."),
-    (409, "It cannot be done now; the words say why."),
-    (410, "There was such a job, and it is deleted."),
-    (413, "The body is longer than this gateway takes."),
-    (415, "The body has a form that is not taken here."),
+    (408, "The request body stalled or timed out."),
+    (409, "The request conflicts with the current state; the message says why."),
+    (410, "The job has been deleted."),
+    (413, "The body exceeds this gateway's size limit."),
+    (415, "The body's media type or encoding is not supported."),
     (422, "This Idempotency-Key was used for another request."),
-    (426, "This path is for WebSockets."),
-    (429, "Over this caller's own limit."),
-    (500, "A defect, or the model failed on this input."),
-    (501, "This gateway does not offer it."),
-    (502, "The node was lost while it worked: the model may have run."),
-    (503, "No room, no node, or the model does not serve now."),
-    (504, "The time ran out."),
+    (426, "This path needs a WebSocket."),
+    (429, "The caller's rate limit is exceeded."),
+    (500, "Internal error, or the model failed on this input."),
+    (501, "This gateway does not support the operation."),
+    (502, "The node was lost during the request: the model may have run."),
+    (503, "Overloaded, no node is available, or the model is not ready."),
+    (504, "The request timed out."),
 ];
 
 fn response_name(status: u16, as_openai: bool) -> String {

@@ -7,15 +7,19 @@ use crate::{
 };
 
 pub(super) const OPERATIONS: &[Operation] = &[
-    Operation::post(Endpoint::Infer, "infer", "Inference", "infer", &[
-        "/v2/models/{model}/infer",
-        "/v2/models/{model}/versions/{version}/infer",
-    ])
+    Operation::post(
+        Endpoint::Infer,
+        "infer",
+        "Inference",
+        "infer",
+        &["/v2/models/{model}/infer", "/v2/models/{model}/versions/{version}/infer"],
+    )
     .says(
         "Run a model on tensors",
-        "Tensors are JSON, or raw little-endian bytes behind the JSON (the binary tensor data extension; the header \
-         Inference-Header-Content-Length then says how long the JSON is). With that header at 0 the whole body is the \
-         bytes of the only input. FP16 and BF16 travel as bytes only. Without `outputs` all of them come back.",
+        "Tensors are JSON, or raw little-endian bytes after the JSON (the binary tensor data extension; \
+         Inference-Header-Content-Length gives the length of the JSON). If that header is 0, the whole body \
+         is the data of the only input. FP16 and BF16 are sent as bytes only. Without `outputs`, all outputs \
+         are returned.",
     )
     .needs(Permission::Infer)
     .works()
@@ -23,16 +27,19 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .takes(&[(JSON, "InferRequest"), (BINARY, "Binary")])
     .gives(&[(JSON, "InferResponse"), (BINARY, "Binary")])
     .refuses(&[404]),
-    Operation::post(Endpoint::Predict, "predict", "Inference", "predict", &[
-        "/v2/models/{model}/predict",
-        "/v2/models/{model}/versions/{version}/predict",
-    ])
+    Operation::post(
+        Endpoint::Predict,
+        "predict",
+        "Inference",
+        "predict",
+        &["/v2/models/{model}/predict", "/v2/models/{model}/versions/{version}/predict"],
+    )
     .says(
-        "Image in, labels out",
-        "The body is a JPEG, PNG, BMP or TIFF file as it is, or a form with one. What becomes of the image and of what \
-         the model gives stands in the model's model.toml. With `?verdict` or `Accept: text/plain` the answer is the verdict alone, \
-         one word such as OK or NOK and the end of the line: \
-         `curl --data-binary @part.jpg 'http://HOST:8080/v2/models/MODEL/predict?verdict'`.",
+        "Run a model on an image",
+        "The body is a JPEG, PNG, BMP or TIFF file, or a form that contains one. The model's model.toml \
+         defines preprocessing and postprocessing. With `?verdict` or `Accept: text/plain` the response is \
+         only the verdict, one word such as OK or NOK and a newline: `curl --data-binary @part.jpg \
+         'http://HOST:8080/v2/models/MODEL/predict?verdict'`.",
     )
     .needs(Permission::Infer)
     .works()
@@ -40,28 +47,34 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .takes(&[("image/jpeg", "Binary"), ("image/png", "Binary"), (BINARY, "Binary"), (FORM, "PredictForm")])
     .gives(&[(JSON, "Prediction"), (TEXT, "VerdictWord")])
     .refuses(&[404]),
-    Operation::post(Endpoint::Generate, "generate", "Inference", "generate", &[
-        "/v2/models/{model}/generate",
-        "/v2/models/{model}/versions/{version}/generate",
-    ])
+    Operation::post(
+        Endpoint::Generate,
+        "generate",
+        "Inference",
+        "generate",
+        &["/v2/models/{model}/generate", "/v2/models/{model}/versions/{version}/generate"],
+    )
     .says(
-        "Run a model on fields",
-        "The inputs are fields of one object, by their names, and so are the outputs: the shortest form for a model of \
-         texts or of a few numbers. Tensors without a form in JSON need infer.",
+        "Run a model on JSON fields",
+        "Inputs and outputs are named fields of one object: the shortest format for a model that takes \
+         strings or a few numbers. Use infer for tensors that JSON cannot represent.",
     )
     .needs(Permission::Infer)
     .works()
     .takes(&[(JSON, "GenerateRequest")])
     .gives(&[(JSON, "GenerateResponse")])
     .refuses(&[404]),
-    Operation::post(Endpoint::GenerateStream, "generate_stream", "Inference", "generateStream", &[
-        "/v2/models/{model}/generate_stream",
-        "/v2/models/{model}/versions/{version}/generate_stream",
-    ])
+    Operation::post(
+        Endpoint::GenerateStream,
+        "generate_stream",
+        "Inference",
+        "generateStream",
+        &["/v2/models/{model}/generate_stream", "/v2/models/{model}/versions/{version}/generate_stream"],
+    )
     .says(
-        "The same, as events",
-        "One event `data: {...}` for each answer, in the form of generate. An error after the first comes as \
-         `data: {\"error\": ...}`.",
+        "Run a model on JSON fields, streaming",
+        "One event `data: {...}` per response, in the format of generate. An error after the first event is \
+         sent as `data: {\"error\": ...}`.",
     )
     .needs(Permission::Infer)
     .works()
@@ -70,9 +83,9 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .refuses(&[404]),
     Operation::post(Endpoint::Embeddings, "embeddings", "OpenAI", "createEmbedding", &["/v1/embeddings"])
         .says(
-            "Texts to vectors",
-            "For models whose model.toml says how a text becomes their input. Members that are not named here are passed \
-             over. Each item of `input` counts as a call under the limits.",
+            "Create embeddings",
+            "For models whose model.toml has an `[embed]` section. Unknown fields are ignored. Each item of \
+             `input` counts as one request for rate limits.",
         )
         .needs(Permission::Infer)
         .checks_itself()
@@ -80,14 +93,18 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .takes(&[(JSON, "EmbeddingsRequest")])
         .gives(&[(JSON, "EmbeddingsResponse")])
         .refuses(&[404]),
-    Operation::post(Endpoint::ChatCompletions, "chat_completions", "OpenAI", "createChatCompletion", &[
-        "/v1/chat/completions",
-    ])
+    Operation::post(
+        Endpoint::ChatCompletions,
+        "chat_completions",
+        "OpenAI",
+        "createChatCompletion",
+        &["/v1/chat/completions"],
+    )
     .says(
-        "Messages in, an answer out",
-        "For language models. With `stream` the answer comes token by token, as events `data: {...}`, and ends with \
-         `data: [DONE]`. The time of the request counts until the first token, then from each to the next. Each of `n` \
-         answers counts as a call under the limits.",
+        "Create a chat completion",
+        "For language models. With `stream` the response is sent token by token, as events `data: {...}`, \
+         and ends with `data: [DONE]`. The timeout applies to the first token, then between tokens. Each of \
+         the `n` choices counts as one request for rate limits.",
     )
     .needs(Permission::Infer)
     .checks_itself()
@@ -96,7 +113,10 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .gives(&[(JSON, "ChatCompletion"), (EVENTS, "ChatEvents")])
     .refuses(&[404]),
     Operation::post(Endpoint::Completions, "completions", "OpenAI", "createCompletion", &["/v1/completions"])
-        .says("A text goes on", "As chat completions, for a prompt that the model reads as it is.")
+        .says(
+            "Create a completion",
+            "Like chat completions, but for a raw prompt: no chat template is applied.",
+        )
         .needs(Permission::Infer)
         .checks_itself()
         .works()
@@ -104,30 +124,32 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .gives(&[(JSON, "Completion"), (EVENTS, "ChatEvents")])
         .refuses(&[404]),
     Operation::get(Endpoint::OpenAiModels, "openai_models", "OpenAI", "listModels", &["/v1/models"])
-        .says("All models by name", "Each once, however many versions of it there are.")
+        .says("List models", "Each model is listed once, however many versions it has.")
         .needs(Permission::Models)
         .gives(&[(JSON, "OpenAiModels")]),
     Operation::get(Endpoint::OpenAiModel, "openai_model", "OpenAI", "retrieveModel", &["/v1/models/{model}"])
-        .says("One model", "")
+        .says("Get a model", "")
         .needs(Permission::Models)
         .gives(&[(JSON, "OpenAiModel")])
         .refuses(&[404]),
     Operation::post(Endpoint::Rpc, RPC, "JSON-RPC", "rpc", &["/rpc"])
         .says(
-            "Calls by JSON-RPC 2.0",
-            "One call or a batch. Errors of calls come with status 200, in the member `error`; `rpc.discover` describes \
-             the methods. Each call needs the permission of its method. A batch is charged per entry.",
+            "Call JSON-RPC 2.0 methods",
+            "One call or a batch. A failed call returns status 200 with the field `error`; `rpc.discover` \
+             describes the methods. Each call needs the permission for its method. Rate limits count each \
+             entry of a batch.",
         )
         .works()
         .takes(&[(JSON, "RpcRequest")])
         .gives(&[(JSON, "RpcResponse")])
-        .also(&[(204, "There were only notifications: nothing is answered.")]),
+        .also(&[(204, "The request contained only notifications, so there is no response body.")]),
     Operation::get(Endpoint::RpcSocket, RPC_SOCKET, "JSON-RPC", "rpcSocket", &["/rpc/ws"])
         .upgrades()
         .says(
-            "Calls by JSON-RPC 2.0 over a WebSocket",
-            "The same methods, answered as they finish, with `$/cancelRequest` and streamed results.",
+            "Call JSON-RPC 2.0 methods over a WebSocket",
+            "The same methods, with responses in order of completion, `$/cancelRequest` and streamed \
+             results.",
         )
-        .also(&[(101, "The connection is a WebSocket from here on.")])
+        .also(&[(101, "The connection is upgraded to a WebSocket.")])
         .refuses(&[426, 503]),
 ];

@@ -45,108 +45,110 @@ const fn post(
 }
 
 pub(super) const OPERATIONS: &[Operation] = &[
-    post(JobAction::Create, "jobs", "createPrediction", &[
-        "/v1/predictions",
-        "/v1/models/{owner}/{model}/predictions",
-    ])
+    post(
+        JobAction::Create,
+        "jobs",
+        "createPrediction",
+        &["/v1/predictions", "/v1/models/{owner}/{model}/predictions"],
+    )
     .says(
-        "Hand in a job",
-        "In the form of Replicate's predictions. Any request that runs a model becomes a job, too, with the header \
-         `Prefer: respond-async`. `Prefer: wait=5` holds the answer for up to so many seconds while the job runs.",
+        "Submit a job",
+        "In the format of Replicate's predictions. Any inference request also becomes a job with the header \
+         `Prefer: respond-async`. `Prefer: wait=5` waits up to 5 seconds for the job to finish.",
     )
     .with(&OF_JOBS)
     .takes(&[(JSON, "NewJob")])
     .receipt(201)
     .refuses(&[404, 409, 422, 501, 503]),
     get(JobAction::List, "jobs", "listPredictions", &["/v1/predictions"])
-        .says("Your jobs", "The latest first; those of the key that asks, and of no other.")
+        .says("List jobs", "The jobs of the caller's API key, newest first.")
         .with(&["Limit", "Cursor", "JobStatus"])
         .gives(&[(JSON, "Jobs")])
         .refuses(&[501, 503]),
     get(JobAction::AllEvents, "jobs_events", "getPredictionsEvents", &["/v1/predictions/events"])
         .says(
-            "The changes of all your jobs, as events",
-            "Each `event: prediction` has the document of a job without its result, and its `id` resumes the stream after \
-             a break (Last-Event-ID). Without one, the stream begins now.",
+            "Stream events of all your jobs",
+            "Each `event: prediction` contains a job without its result. Send its `id` as Last-Event-ID to \
+             resume after a disconnect; otherwise the stream starts now.",
         )
         .gives(&[(EVENTS, "Text")]),
     get(JobAction::Get, "job", "getPrediction", &["/v1/predictions/{id}"])
-        .says("One job", "With its result, where that is JSON. Every gateway answers for every job.")
+        .says("Get a job", "Includes the result if it is JSON. Any gateway can return any job.")
         .with(&["After", "WaitMs"])
         .gives(&[(JSON, "Job")])
         .refuses(&[404, 410, 501, 503]),
     get(JobAction::Output, "job_output", "getPredictionOutput", &["/v1/predictions/{id}/output"])
-        .says(
-            "The answer to its request",
-            "Status, headers and bytes are those that the same request would have had at once.",
-        )
+        .says("Get a job's response", "Status, headers and body are the same as for a synchronous request.")
         .receipt(202)
-        .also(&[(200, "The answer, in the form of its route.")])
+        .also(&[(200, "The response, in the format of the job's route.")])
         .refuses(&[404, 409, 410, 501, 503]),
     get(JobAction::Events, "job_events", "getPredictionEvents", &["/v1/predictions/{id}/events"])
         .says(
-            "The changes of a job, as events",
-            "Each `event: prediction` has the whole document, and its `id` resumes the stream after a break \
-             (Last-Event-ID). The last one is that of its end.",
+            "Stream events of a job",
+            "Each `event: prediction` contains the whole job. Send its `id` as Last-Event-ID to resume after \
+             a disconnect. The stream ends when the job finishes.",
         )
         .gives(&[(EVENTS, "Text")]),
     get(JobAction::Secret, "webhook_secret", "getWebhookSecret", &["/v1/webhooks/default/secret"])
         .says(
-            "What webhooks are checked with",
-            "Each key has a secret of its own, by Standard Webhooks 1.0.0.",
+            "Get the webhook signing secret",
+            "Each API key has its own secret. Signatures follow Standard Webhooks 1.0.0.",
         )
         .gives(&[(JSON, "WebhookSecret")])
         .refuses(&[501]),
     post(JobAction::CreateFile, "files", "createFile", &["/v1/files"])
-        .says("Hand in a file", "With the requests of a batch, a line each: `custom_id`, `method`, `url` and `body`.")
+        .says(
+            "Upload a file",
+            "The requests of a batch, one per line: `custom_id`, `method`, `url` and `body`.",
+        )
         .takes(&[(FORM, "FileForm")])
         .gives(&[(JSON, "File")])
         .refuses(&[501, 503]),
     get(JobAction::ListFiles, "files", "listFiles", &["/v1/files"])
-        .says("Your files", "The latest first.")
+        .says("List files", "Newest first.")
         .with(&["Limit", "AfterId"])
         .gives(&[(JSON, "Files")])
         .refuses(&[501, 503]),
     get(JobAction::GetFile, "file", "retrieveFile", &["/v1/files/{id}"])
-        .says("One file", "")
+        .says("Get a file", "")
         .gives(&[(JSON, "File")])
         .refuses(&[404, 410, 501, 503]),
     get(JobAction::DeleteFile, "file", "deleteFile", &["/v1/files/{id}"])
         .deletes()
-        .says("Delete a file", "Batches that were made of it go on.")
+        .says("Delete a file", "Batches that were created from it continue.")
         .gives(&[(JSON, "DeletedFile")])
         .refuses(&[404, 409, 410, 501, 503]),
     get(JobAction::FileContent, "file_content", "downloadFile", &["/v1/files/{id}/content"])
-        .says("Its content", "The file that a batch makes has a line for each request that was answered.")
+        .says("Get a file's content", "The output file of a batch has one line per completed request.")
         .gives(&[(BINARY, "Binary")])
         .refuses(&[404, 410, 501, 503]),
     post(JobAction::CreateBatch, "batches", "createBatch", &["/v1/batches"])
         .says(
-            "Hand in a batch",
-            "Each line of its file becomes a job. `url` may be that of any request that runs a model.",
+            "Submit a batch",
+            "Each line of the input file becomes a job. `url` can be any inference route.",
         )
         .takes(&[(JSON, "NewBatch")])
         .gives(&[(JSON, "Batch")])
         .refuses(&[501, 503]),
     get(JobAction::ListBatches, "batches", "listBatches", &["/v1/batches"])
-        .says("Your batches", "The latest first.")
+        .says("List batches", "Newest first.")
         .with(&["Limit", "AfterId"])
         .gives(&[(JSON, "Batches")])
         .refuses(&[501, 503]),
     get(JobAction::GetBatch, "batch", "retrieveBatch", &["/v1/batches/{id}"])
-        .says("One batch", "With how many of its requests are answered.")
+        .says("Get a batch", "Includes the number of completed requests.")
         .gives(&[(JSON, "Batch")])
         .refuses(&[404, 410, 501, 503]),
     post(JobAction::CancelBatch, "batch_cancel", "cancelBatch", &["/v1/batches/{id}/cancel"])
-        .says("Cancel a batch", "What is answered stays.")
+        .says("Cancel a batch", "Completed results are kept.")
         .gives(&[(JSON, "Batch")])
         .refuses(&[404, 410, 501, 503]),
     post(JobAction::Cancel, "job_cancel", "cancelPrediction", &["/v1/predictions/{id}/cancel"])
-        .says("Cancel a job", "What runs is stopped. One that has ended stays as it is.")
+        .says("Cancel a job", "A running job is stopped. A finished job is unchanged.")
         .gives(&[(JSON, "Job")])
         .refuses(&[404, 410, 501, 503]),
     post(JobAction::Retry, "job_retry", "retryPrediction", &["/v1/predictions/{id}/retry"])
-        .says("Run a job again", "One that failed or was cancelled, with all its tries before it.")
+        .says("Retry a job", "For a failed or cancelled job. It gets the full number of attempts again.")
         .gives(&[(JSON, "Job")])
         .refuses(&[404, 410, 501, 503]),
 ];

@@ -15,10 +15,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "sharedMemory",
         &["/v2/systemsharedmemory/status", "/v2/systemsharedmemory/region/{region}/status"],
     )
-    .says(
-        "The regions of shared memory",
-        "For clients on the gateway's machine, with `gateway.shared_memory`.",
-    )
+    .says("List shared memory regions", "For clients on the gateway's machine, with `gateway.shared_memory`.")
     .needs(Permission::Infer)
     .checks_itself()
     .gives(&[(JSON, "SharedMemoryRegions")])
@@ -30,10 +27,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "registerSharedMemory",
         &["/v2/systemsharedmemory/region/{region}/register"],
     )
-    .says(
-        "Name a region of shared memory",
-        "Requests then name it as `shared_memory_region` in the place of data.",
-    )
+    .says("Register a shared memory region", "Requests can then pass `shared_memory_region` instead of data.")
     .needs(Permission::Infer)
     .checks_itself()
     .takes(&[(JSON, "SharedMemory")])
@@ -46,7 +40,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
         "unregisterSharedMemory",
         &["/v2/systemsharedmemory/unregister", "/v2/systemsharedmemory/region/{region}/unregister"],
     )
-    .says("Forget a region of shared memory, or all", "")
+    .says("Unregister one or all shared memory regions", "")
     .needs(Permission::Infer)
     .checks_itself()
     .gives(&[(JSON, "Nothing")])

@@ -23,37 +23,47 @@ const LINES: &str = "application/x-ndjson";
 pub(super) const OPERATIONS: &[Operation] = &[
     text(OllamaAction::Chat, "ollama_chat", "ollamaChat", &["/api/chat"])
         .says(
-            "Messages in, an answer out",
-            "For language models. The answer comes as lines of JSON, token by token, unless `stream` is false. `options` \
-             that are about the engine of Ollama are passed over.",
+            "Create a chat completion",
+            "For language models. The response is streamed as JSON lines, token by token, unless `stream` is \
+             false. `options` for Ollama's own runtime are ignored.",
         )
         .takes(&[(JSON, "OllamaChatRequest")]),
     text(OllamaAction::Generate, "ollama_generate", "ollamaGenerate", &["/api/generate"])
-        .says("A prompt in, an answer out", "As `/api/chat`. With `raw` the model reads the prompt as it is.")
+        .says("Create a completion", "Like `/api/chat`. With `raw`, no chat template is applied.")
         .takes(&[(JSON, "OllamaGenerateRequest")]),
     work(OllamaAction::Embed, "ollama_embed", "ollamaEmbed", &["/api/embed"])
-        .says("Texts to vectors", "Each text counts as a call under the limits.")
+        .says("Create embeddings", "Each text counts as one request for rate limits.")
         .takes(&[(JSON, "OllamaEmbedRequest")])
         .gives(&[(JSON, "OllamaEmbeddings")]),
     work(OllamaAction::EmbedOne, "ollama_embeddings", "ollamaEmbeddings", &["/api/embeddings"])
-        .says("One text to a vector", "From before `/api/embed`.")
+        .says("Create one embedding", "The predecessor of `/api/embed`.")
         .takes(&[(JSON, "OllamaEmbedOneRequest")])
         .gives(&[(JSON, "OllamaEmbedding")]),
     list(OllamaAction::Tags, "ollama_tags", "ollamaTags", &["/api/tags"])
-        .says("Language models, and those of texts", "Each once, with the tag `latest`."),
+        .says("List language and embedding models", "Each model is listed once, with the tag `latest`."),
     list(OllamaAction::Running, "ollama_ps", "ollamaRunning", &["/api/ps"])
-        .says("The same", "A model that serves is loaded."),
-    Operation::post(Endpoint::Ollama(OllamaAction::Show), "ollama_show", "Ollama", "ollamaShow", &["/api/show"])
-        .says("One model", "")
-        .needs(Permission::Models)
-        .checks_itself()
-        .takes(&[(JSON, "OllamaShowRequest")])
-        .gives(&[(JSON, "OllamaModel")])
-        .refuses(&[404]),
-    Operation::get(Endpoint::Ollama(OllamaAction::Version), "ollama_version", "Ollama", "ollamaVersion", &[
-        "/api/version",
-    ])
-    .says("The version of Ollama whose interface this is", "")
+        .says("List loaded models", "Every model that is served counts as loaded."),
+    Operation::post(
+        Endpoint::Ollama(OllamaAction::Show),
+        "ollama_show",
+        "Ollama",
+        "ollamaShow",
+        &["/api/show"],
+    )
+    .says("Get a model", "")
+    .needs(Permission::Models)
+    .checks_itself()
+    .takes(&[(JSON, "OllamaShowRequest")])
+    .gives(&[(JSON, "OllamaModel")])
+    .refuses(&[404]),
+    Operation::get(
+        Endpoint::Ollama(OllamaAction::Version),
+        "ollama_version",
+        "Ollama",
+        "ollamaVersion",
+        &["/api/version"],
+    )
+    .says("Get the version of Ollama's API", "")
     .needs(Permission::Models)
     .gives(&[(JSON, "OllamaVersion")]),
 ];

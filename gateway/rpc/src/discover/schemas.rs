@@ -48,7 +48,7 @@ fn values() -> Value {
         "Job": {
             "type": "object",
             "required": ["id", "model", "status", "output", "error", "created_at", "revision"],
-            "description": "As GET /v1/predictions/{id} gives it: see /openapi.json.",
+            "description": "As returned by GET /v1/predictions/{id}: see /openapi.json.",
         },
         "Jobs": {"type": "object", "required": ["next", "results", "missing"]},
         "OpenRpc": {"type": "object", "required": ["openrpc", "info", "methods"]},
@@ -58,10 +58,10 @@ fn values() -> Value {
 fn tensors() -> Value {
     let shape = json!({"type": "array", "items": {"type": "integer", "minimum": 0}});
     json!({
-        "TensorData": {"type": "array", "description": "Flat, or nested as the shape says."},
+        "TensorData": {"type": "array", "description": "Flat, or nested according to the shape."},
         "InputTensor": object(&["name", "shape", "datatype", "data"], &json!({
             "name": schema("Text"), "shape": shape, "datatype": schema("Datatype"),
-            "parameters": schema("Parameters"), "data": {"description": "An array; or text, where the tensor's encoding says so."},
+            "parameters": schema("Parameters"), "data": {"description": "An array, or a string if the tensor has an encoding."},
         })),
         "InputTensors": list("InputTensor"),
         "WantedOutput": object(&["name"], &json!({"name": schema("Text"), "parameters": schema("Parameters")})),
@@ -80,19 +80,20 @@ fn texts() -> Value {
     json!({
         "ChatMessage": object(&["role", "content"], &json!({
             "role": {"type": "string", "enum": ["system", "developer", "user", "assistant", "tool"]},
-            "content": {"description": "A text, or parts of which each has one."},
+            "content": {"description": "A string, or an array of text parts."},
         })),
         "ChatMessages": list("ChatMessage"),
-        "ChatTools": {"type": "array", "items": {"type": "object"}, "description": "As OpenAI's clients send them."},
-        "ToolChoice": {"description": "auto, none, required, or a tool as OpenAI's clients name it."},
+        "ChatTools": {"type": "array", "items": {"type": "object"}, "description": "In OpenAI's format."},
+        "ToolChoice": {"description": "auto, none, required, or a tool in OpenAI's format."},
         "ResponseFormat": object(&["type"], &json!({
             "type": {"type": "string", "enum": ["text", "json_object", "json_schema"]},
-            "json_schema": {"type": "object", "description": "Its member schema is a JSON Schema."},
+            "json_schema": {"type": "object", "description": "Its field schema is a JSON Schema."},
         })),
-        "TemplateOptions": {"type": "object", "description": "Such as enable_thinking, for models that think."},
+        "TemplateOptions": {"type": "object", "description": "For example enable_thinking, for reasoning \
+            models."},
         "ToolCall": object(&["id", "name", "arguments"], &json!({
             "id": schema("Text"), "name": schema("Text"),
-            "arguments": {"type": "string", "description": "A JSON object, as a text."},
+            "arguments": {"type": "string", "description": "A JSON object, encoded as a string."},
         })),
         "TextUsage": object(&["prompt_tokens", "cached_tokens", "completion_tokens"], &json!({
             "prompt_tokens": schema("Count"), "cached_tokens": schema("Count"), "completion_tokens": schema("Count"),
@@ -101,7 +102,8 @@ fn texts() -> Value {
             "model": schema("ModelName"), "text": schema("Text"), "usage": schema("TextUsage"),
             "tool_calls": list("ToolCall"),
             "finish_reason": {"type": "string", "enum": ["stop", "length", "tool_calls"]},
-            "items": {"$ref": schema("Count")["$ref"], "description": "Of a streamed text, in the place of `text`."},
+            "items": {"$ref": schema("Count")["$ref"], "description": "Replaces `text` when the generation \
+                is streamed."},
         })),
     })
 }
@@ -200,7 +202,7 @@ fn cluster() -> Value {
                 "node": schema("NodeId"), "name": schema("Text"), "address": schema("Address"),
                 "state": {"type": "string", "enum": ["alive", "suspect", "down", "left"]},
                 "role": schema("Text"), "seen_ms_ago": schema("Count"), "in_flight": schema("Count"),
-                "member": {"type": "object", "description": "What it said of itself last."},
+                "member": {"type": "object", "description": "The member's latest report about itself."},
                 "p95_us": schema("Count"), "calls": schema("Count"), "failures": schema("Count"),
                 "ejected": schema("Text"),
                 "rests": {"$ref": schema("Text")["$ref"], "deprecated": true, "description": "The same as `ejected`."},
@@ -252,7 +254,7 @@ fn gateway() -> Value {
         })),
         "KeptRequest": object(&["path", "body", "answer"], &json!({
             "path": schema("Text"), "answer": {"type": "object"},
-            "body": {"type": "string", "description": "The picture as it came, in base64."},
+            "body": {"type": "string", "description": "The original image, in base64."},
         })),
         "Invitation": object(&["line", "id", "expires"], &json!({
             "line": schema("Text"), "id": schema("Text"), "expires": schema("Count"),

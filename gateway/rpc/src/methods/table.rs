@@ -85,74 +85,63 @@ const fn optional(name: &'static str, schema: &'static str, summary: &'static st
     Param { required: false, ..needed(name, schema, summary) }
 }
 
-const MODEL: Param = needed("model", "ModelName", "Which model.");
+const MODEL: Param = needed("model", "ModelName", "The model's name.");
 
 /// The params of `models.load` and `models.unload`.
 const CHANGE: &[Param] = &[
     MODEL,
-    optional("version", "ModelVersion", "Which version; all of them when it is left out."),
-    optional("nodes", "NodeIds", "Which nodes; every one that has the model when it is left out or empty."),
+    optional("version", "ModelVersion", "The version; default: all."),
+    optional("nodes", "NodeIds", "The nodes; if omitted or empty, all that have the model."),
 ];
 
 const INFER: &[Param] = &[
     MODEL,
-    optional("version", "ModelVersion", "Which version; the latest that is ready when it is left out."),
+    optional("version", "ModelVersion", "The version; default: the latest that is ready."),
     needed("inputs", "InputTensors", "The inputs, each with its data."),
-    optional(
-        "outputs",
-        "WantedOutputs",
-        "The outputs that are wanted, in this order; all when it is left out.",
-    ),
+    optional("outputs", "WantedOutputs", "The outputs to return, in this order; default: all."),
     optional(
         "parameters",
         "Parameters",
         "priority, timeout (microseconds), sequence_id, affinity (as X-Lineside-Affinity) and others, for the node.",
     ),
-    optional("id", "Text", "Given back in the result."),
-    optional("timeout_ms", "Milliseconds", "How long the call may take, from its arrival."),
+    optional("id", "Text", "Returned in the result."),
+    optional("timeout_ms", "Milliseconds", "The timeout, from the arrival of the call."),
     optional("traceparent", "Text", "The caller's trace, as in W3C Trace Context."),
     optional(
         "stream",
         "Flag",
-        "Over WebSocket: results come as numbered notifications $/item, then the answer says how many there were.",
+        "Over WebSocket: results are sent as numbered $/item notifications, then the response gives their \
+         count.",
     ),
 ];
 
 const GENERATE: &[Param] = &[
-    optional("model", "ModelName", "Which model; may be left out where there is one language model."),
-    optional("version", "ModelVersion", "Which version; the latest that is ready when it is left out."),
-    optional("prompt", "Text", "The text that goes on; or else messages."),
-    optional("messages", "ChatMessages", "The conversation that is answered."),
-    optional("tools", "ChatTools", "What the model may call, in a conversation."),
-    optional("tool_choice", "ToolChoice", "Whether it calls tools; as it thinks best when it is left out."),
-    optional("response_format", "ResponseFormat", "What the answer must look like."),
-    optional("max_tokens", "Count", "Most tokens of the answer; as many as the node has room for."),
+    optional("model", "ModelName", "The model's name; optional if there is only one language model."),
+    optional("version", "ModelVersion", "The version; default: the latest that is ready."),
+    optional("prompt", "Text", "The text to complete; alternative to messages."),
+    optional("messages", "ChatMessages", "The conversation to respond to."),
+    optional("tools", "ChatTools", "Tools that the model may call; needs messages."),
+    optional("tool_choice", "ToolChoice", "Whether the model calls tools; default: auto."),
+    optional("response_format", "ResponseFormat", "Structured output: the format of the response."),
     optional(
-        "temperature",
-        "Number",
-        "0 always takes the likeliest token; the model's own when it is left out.",
+        "max_tokens",
+        "Count",
+        "Maximum tokens to generate; default: as many as the node has capacity for.",
     ),
-    optional(
-        "top_p",
-        "Number",
-        "Draws from the likeliest tokens only, which together have this probability.",
-    ),
-    optional("top_k", "Count", "Draws from so many of the likeliest tokens only."),
-    optional("chat_template_kwargs", "TemplateOptions", "What the model's chat template is told."),
-    optional(
-        "min_p",
-        "Number",
-        "Draws from tokens only that are at least so likely, as a part of the likeliest.",
-    ),
-    optional("repetition_penalty", "Number", "Above 1, tokens that were there before become less likely."),
-    optional("seed", "Count", "The same seed gives the same text again."),
-    optional("stop", "Texts", "Texts that end the answer, and are no part of it."),
-    optional("timeout_ms", "Milliseconds", "How long the first token may take, and then each next one."),
+    optional("temperature", "Number", "0 always picks the most likely token; default: the model's own."),
+    optional("top_p", "Number", "Samples only from the most likely tokens with this cumulative probability."),
+    optional("top_k", "Count", "Samples only from this many of the most likely tokens."),
+    optional("chat_template_kwargs", "TemplateOptions", "Variables for the model's chat template."),
+    optional("min_p", "Number", "Minimum probability of a token, relative to the most likely one."),
+    optional("repetition_penalty", "Number", "Above 1, repeated tokens become less likely."),
+    optional("seed", "Count", "The same seed gives the same output."),
+    optional("stop", "Texts", "Stop sequences; they are not included in the output."),
+    optional("timeout_ms", "Milliseconds", "The timeout for the first token, and between tokens."),
     optional("traceparent", "Text", "The caller's trace, as in W3C Trace Context."),
     optional(
         "stream",
         "Flag",
-        "Over WebSocket: tokens come as numbered notifications $/item, then the answer.",
+        "Over WebSocket: tokens are sent as numbered $/item notifications, then the response.",
     ),
 ];
 
@@ -171,26 +160,22 @@ const fn of_jobs(
 
 /// An operator's order to one machine.
 const fn of_member(order: Order, permission: Permission, summary: &'static str) -> Row {
-    const NODE: &[Param] = &[needed("node", "NodeId", "Which machine, by its id.")];
+    const NODE: &[Param] = &[needed("node", "NodeId", "The id of the machine.")];
     Row { wires: JSON, ..row(Method::Member(order), order.method(), Some(permission), NODE, "Done", summary) }
 }
 
 const SUBMIT: &[Param] = &[
-    optional("model", "Text", "Which model, as NAME or NAME:VERSION."),
-    optional("input", "Parameters", "Its inputs by their names, as generate takes them."),
-    optional(
-        "url",
-        "Text",
-        "In place of both: the path that the request is for, such as /v2/models/add/infer.",
-    ),
-    optional("body", "Parameters", "With url: the JSON that is sent there."),
-    optional("idempotency_key", "Text", "The caller's name for it: sent again, it is the same job."),
-    optional("scheduled_at", "Text", "It does not run before, for example 2026-12-24T06:00:00Z."),
-    optional("cancel_after", "Text", "It is cancelled after this time, for example 6m."),
+    optional("model", "Text", "The model, as NAME or NAME:VERSION."),
+    optional("input", "Parameters", "The inputs by name, as for generate."),
+    optional("url", "Text", "Instead of model and input: the request's path, such as /v2/models/add/infer."),
+    optional("body", "Parameters", "With url: the JSON body of the request."),
+    optional("idempotency_key", "Text", "Submitting the same key again returns the same job."),
+    optional("scheduled_at", "Text", "The earliest start time, for example 2026-12-24T06:00:00Z."),
+    optional("cancel_after", "Text", "The job is cancelled after this duration, for example 6m."),
     optional("priority", "Count", "1 is the highest."),
-    optional("webhook", "Text", "Who is told of it, by a POST."),
-    optional("webhook_events_filter", "Texts", "Of what: start, completed; both when it is left out."),
-    optional("wait_s", "Count", "How long the answer waits for its end, in seconds."),
+    optional("webhook", "Text", "The URL that receives notifications by POST."),
+    optional("webhook_events_filter", "Texts", "The events to send: start, completed; default: both."),
+    optional("wait_s", "Count", "How long to wait for the job to finish, in seconds."),
 ];
 
 const fn row(
@@ -220,7 +205,7 @@ pub(crate) const TABLE: &[Row] = &[
         Some(Permission::Infer),
         GENERATE,
         "GeneratedText",
-        "Has a language model answer messages, or go on with a text.",
+        "Generates a chat response or a completion with a language model.",
     ),
     row(
         Method::ModelsList,
@@ -228,22 +213,15 @@ pub(crate) const TABLE: &[Row] = &[
         Some(Permission::Models),
         &[],
         "ModelsResult",
-        "The models of the cluster, by name and version.",
+        "Lists the models of the cluster, by name and version.",
     ),
     row(
         Method::ModelsGet,
         method::MODELS_GET,
         Some(Permission::Models),
-        &[
-            MODEL,
-            optional(
-                "version",
-                "ModelVersion",
-                "Which version; the latest that is ready when it is left out.",
-            ),
-        ],
+        &[MODEL, optional("version", "ModelVersion", "The version; default: the latest that is ready.")],
         "ModelInfo",
-        "One model.",
+        "Returns one model.",
     ),
     row(
         Method::ModelsLoad,
@@ -259,50 +237,48 @@ pub(crate) const TABLE: &[Row] = &[
         Some(Permission::Unload),
         CHANGE,
         "ChangeResult",
-        "Unloads a model; calls that run are finished.",
+        "Unloads a model; running requests finish first.",
     ),
     row(
         Method::ModelsStatistics,
         method::MODELS_STATISTICS,
         Some(Permission::Statistics),
         &[
-            optional("model", "ModelName", "Which model; all when it is left out."),
-            optional("version", "ModelVersion", "Which version; all of them when it is left out."),
+            optional("model", "ModelName", "The model's name; default: all."),
+            optional("version", "ModelVersion", "The version; default: all."),
         ],
         "StatisticsResult",
-        "What the models have done, summed over the nodes.",
+        "Returns model statistics, summed over the nodes.",
     ),
-    of_jobs(JobMethod::Submit, method::JOBS_SUBMIT, SUBMIT, "Job", "Takes a request for later."),
-    of_jobs(JobMethod::Get, method::JOBS_GET, &[JOB], "Job", "One job, with its result."),
+    of_jobs(JobMethod::Submit, method::JOBS_SUBMIT, SUBMIT, "Job", "Submits a job."),
+    of_jobs(JobMethod::Get, method::JOBS_GET, &[JOB], "Job", "Returns a job with its result."),
     of_jobs(
         JobMethod::List,
         method::JOBS_LIST,
         &[
-            optional("limit", "Count", "How many at most."),
-            optional("cursor", "Text", "Where the list goes on: what `next` has behind cursor=."),
+            optional("limit", "Count", "Maximum number of entries."),
+            optional("cursor", "Text", "Pagination cursor: the value after cursor= in `next`."),
             optional("status", "Text", "Only those in this state."),
         ],
         "Jobs",
-        "The caller's jobs, the latest first.",
+        "Lists the caller's jobs, newest first.",
     ),
-    of_jobs(JobMethod::Cancel, method::JOBS_CANCEL, &[JOB], "Job", "Cancels a job that has not ended."),
-    of_jobs(
-        JobMethod::Retry,
-        method::JOBS_RETRY,
-        &[JOB],
-        "Job",
-        "Runs a job again that failed or was cancelled.",
-    ),
+    of_jobs(JobMethod::Cancel, method::JOBS_CANCEL, &[JOB], "Job", "Cancels an unfinished job."),
+    of_jobs(JobMethod::Retry, method::JOBS_RETRY, &[JOB], "Job", "Retries a failed or cancelled job."),
     of_jobs(
         JobMethod::Watch,
         method::JOBS_WATCH,
         &[
             JOB,
-            optional("revision", "Text", "That of the last document; without, the job is given as it is."),
-            optional("wait_ms", "Count", "How long to wait for a change; 30000 when it is left out."),
+            optional(
+                "revision",
+                "Text",
+                "The last revision seen; if omitted, the job is returned immediately.",
+            ),
+            optional("wait_ms", "Count", "How long to wait for a change; default: 30000."),
         ],
         "Job",
-        "The job, once it has another revision; the same one when the time is over.",
+        "Returns the job when its revision changes, or unchanged after the timeout.",
     ),
     Row {
         wires: &[Wire::Socket],
@@ -313,10 +289,10 @@ pub(crate) const TABLE: &[Row] = &[
             &[optional(
                 "cursor",
                 "Text",
-                "That of the last notification, to go on behind it; without, from now.",
+                "The cursor of the last notification, to resume after it; default: from now.",
             )],
             "Subscription",
-            "The caller's jobs whenever one changes, as notifications $/subscription, until $/unsubscribe.",
+            "Sends changes to the caller's jobs as $/subscription notifications, until $/unsubscribe.",
         )
     },
     row(
@@ -325,7 +301,7 @@ pub(crate) const TABLE: &[Row] = &[
         Some(Permission::Cluster),
         &[],
         "MembersResult",
-        "The members as this gateway sees them, dead ones too.",
+        "Lists the members known to this gateway, including those that are down.",
     ),
     row(
         Method::ClusterStatus,
@@ -333,7 +309,7 @@ pub(crate) const TABLE: &[Row] = &[
         Some(Permission::Cluster),
         &[],
         "ClusterStatus",
-        "The cluster in numbers.",
+        "Returns summary counts for the cluster.",
     ),
     Row {
         wires: STREAMED,
@@ -343,7 +319,7 @@ pub(crate) const TABLE: &[Row] = &[
             Some(Permission::Cluster),
             &[],
             "Subscription",
-            "The members at once and at each change, as notifications $/subscription, until $/unsubscribe.",
+            "Sends the members now and at each change, as $/subscription notifications, until $/unsubscribe.",
         )
     },
     row(
@@ -352,7 +328,7 @@ pub(crate) const TABLE: &[Row] = &[
         Some(Permission::Statistics),
         &[],
         "ActivityResult",
-        "What this gateway's callers had models do in the last hour, minute by minute.",
+        "Returns this gateway's requests per model and minute, for the last hour.",
     ),
     Row {
         wires: SOCKET,
@@ -362,8 +338,8 @@ pub(crate) const TABLE: &[Row] = &[
             None,
             &[],
             "Subscription",
-            "What the page shows: members, models and activity of all gateways, as far as the caller may see them. Parts \
-             that have not changed are left out.",
+            "Sends the data of the web UI: members, models and activity of all gateways, within the caller's \
+             scope. Unchanged parts are omitted.",
         )
     },
     Row {
@@ -372,9 +348,9 @@ pub(crate) const TABLE: &[Row] = &[
             Method::RequestsList,
             gateway_method::REQUESTS_LIST,
             Some(Permission::Statistics),
-            &[optional("after", "Count", "The number of a request: only later ones.")],
+            &[optional("after", "Count", "Only requests after the one with this number.")],
             "RequestsResult",
-            "The last requests of this gateway, and its last errors.",
+            "Lists this gateway's recent requests and errors.",
         )
     },
     Row {
@@ -385,12 +361,16 @@ pub(crate) const TABLE: &[Row] = &[
             Some(Permission::Pictures),
             &[needed("id", "Text", "The X-Request-Id of a request.")],
             "KeptRequest",
-            "The picture of a request with its answer, where gateway.recent has them kept.",
+            "Returns the image and response of a request, if gateway.recent keeps them.",
         )
     },
-    of_member(Order::Cordon, Permission::Cordon, "Has a machine take no new work."),
-    of_member(Order::Undrain, Permission::Cordon, "Has a machine take work again."),
-    of_member(Order::Drain, Permission::Drain, "Has a machine finish what it has, leave, and end."),
+    of_member(Order::Cordon, Permission::Cordon, "Cordons a machine: it accepts no new work."),
+    of_member(Order::Undrain, Permission::Cordon, "Uncordons a machine: it accepts work again."),
+    of_member(
+        Order::Drain,
+        Permission::Drain,
+        "Drains a machine: it finishes running requests, leaves the cluster and exits.",
+    ),
     Row {
         wires: JSON,
         ..row(
@@ -398,19 +378,15 @@ pub(crate) const TABLE: &[Row] = &[
             gateway_method::TOKENS_CREATE,
             Some(Permission::Invite),
             &[
-                optional(
-                    "role",
-                    "Text",
-                    "What the machine may be: node, gateway or client; node when it is left out.",
-                ),
-                optional("name", "Text", "Its name; it chooses one itself when it is left out."),
+                optional("role", "Text", "The machine's role: node, gateway or client; default: node."),
+                optional("name", "Text", "The machine's name; if omitted, the machine chooses one."),
             ],
             "Invitation",
-            "Makes the line with which one machine joins, where the authority's key is.",
+            "Creates the join command for one machine; only on a CA host.",
         )
     },
-    row(Method::Health, method::HEALTH, None, &[], "Health", "Whether the gateway takes new work."),
-    Row { wires: JSON, ..row(Method::Discover, DISCOVER, None, &[], "OpenRpc", "This document.") },
+    row(Method::Health, method::HEALTH, None, &[], "Health", "Returns whether the gateway is ready."),
+    Row { wires: JSON, ..row(Method::Discover, DISCOVER, None, &[], "OpenRpc", "Returns this document.") },
 ];
 
 /// The row of the method with this name.

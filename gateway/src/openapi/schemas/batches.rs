@@ -16,7 +16,7 @@ pub(super) fn schemas() -> Value {
                 "missing": {
                     "type": "array",
                     "items": {"type": "string"},
-                    "description": "Members that are off, and whose part of the list is therefore not there.",
+                    "description": "Members that are offline, whose entries are missing from the list.",
                 },
             },
         })
@@ -28,18 +28,18 @@ pub(super) fn schemas() -> Value {
                             Replicate's do.",
             "properties": {"file": named("Binary"), "purpose": text("`batch`."), "content": named("Binary")},
         },
-        "File": {"type": "object", "required": ["id", "created_at", "expires_at"], "properties": {"id": text("Its id.")}},
+        "File": {"type": "object", "required": ["id", "created_at", "expires_at"], "properties": {"id": text("The id.")}},
         "Files": list("File"),
         "DeletedFile": {
             "type": "object",
             "required": ["id", "deleted"],
-            "properties": {"id": text("Its id."), "deleted": {"const": true}},
+            "properties": {"id": text("The id."), "deleted": {"const": true}},
         },
         "Batch": {
             "type": "object",
             "required": ["id", "status", "request_counts", "output_file_id", "error_file_id"],
             "properties": {
-                "id": text("Its id."),
+                "id": text("The id."),
                 "status": {"enum": ["in_progress", "completed", "cancelling", "cancelled"]},
                 "request_counts": {
                     "type": "object",

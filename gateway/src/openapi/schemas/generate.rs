@@ -8,9 +8,10 @@ pub(super) fn schemas() -> Value {
     json!({
         "GenerateRequest": {
             "type": "object",
-            "description": "A field that is named like an input of the model is that input; every other one is a parameter.",
+            "description": "A field with the name of a model input is that input; all other fields are \
+                            parameters.",
             "properties": {
-                "id": text("Comes back in the answer."),
+                "id": text("Returned in the response."),
                 "text_input": text("An input, if the model has one of this name."),
                 "parameters": named("Parameters"),
             },
@@ -19,12 +20,12 @@ pub(super) fn schemas() -> Value {
         },
         "GenerateResponse": {
             "type": "object",
-            "description": "Each output is a field of its name.",
+            "description": "Each output is a field with the output's name.",
             "required": ["model_name", "model_version"],
             "properties": {
                 "id": text("As in the request."),
-                "model_name": text("Which model ran."),
-                "model_version": text("Which version of it."),
+                "model_name": text("The model that ran."),
+                "model_version": text("The version that ran."),
                 "text_output": text("An output, if the model has one of this name."),
             },
             "additionalProperties": true,

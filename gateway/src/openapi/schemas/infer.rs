@@ -17,22 +17,22 @@ pub(super) fn schemas() -> Value {
             "type": "object",
             "required": ["name", "datatype", "shape"],
             "properties": {
-                "name": text("The model's name for it."),
+                "name": text("The tensor's name in the model."),
                 "datatype": named("Datatype"),
                 "shape": {"type": "array", "items": {"type": "integer", "minimum": -1}},
             },
         },
         "Parameters": {
             "type": "object",
-            "description": "Reserved: priority, timeout (microseconds), sequence_id, sequence_start, sequence_end, \
-                            sequence_state, binary_data_output, affinity (as X-Lineside-Affinity). Others reach the \
-                            node.",
+            "description": "Reserved: priority, timeout (microseconds), sequence_id, sequence_start, \
+                            sequence_end, sequence_state, binary_data_output, affinity (as \
+                            X-Lineside-Affinity). Others are passed to the node.",
             "additionalProperties": {"type": ["string", "number", "boolean"]},
         },
         "Data": {
             "type": ["array", "string"],
-            "description": "The elements row by row, flat or nested as the shape is. Whole numbers are exact. A text where \
-                            `encoding` is base64: then it is the tensor's bytes.",
+            "description": "The elements in row-major order, flat or nested according to the shape. Integers \
+                            are exact. If `encoding` is base64, a string with the tensor's bytes.",
             "items": {},
         },
         "Binary": {"type": "string", "contentMediaType": "application/octet-stream"},
@@ -49,14 +49,14 @@ fn infer_request() -> Value {
         "type": "object",
         "required": ["inputs"],
         "properties": {
-            "id": text("Comes back in the answer."),
+            "id": text("Returned in the response."),
             "parameters": named("Parameters"),
             "inputs": {"type": "array", "items": named("RequestInput"), "maxItems": TENSORS_MAX},
             "outputs": {
                 "type": "array",
                 "items": named("RequestOutput"),
                 "maxItems": TENSORS_MAX,
-                "description": "Those that are wanted; all where it is left out.",
+                "description": "The outputs to return; default: all.",
             },
         },
         "examples": [{
@@ -73,15 +73,16 @@ fn request_input() -> Value {
         "type": "object",
         "required": ["name", "shape", "datatype"],
         "properties": {
-            "name": text("The model's name for it."),
+            "name": text("The tensor's name in the model."),
             "shape": named("Shape"),
             "datatype": named("Datatype"),
-            "encoding": text("`base64` where `data` is the tensor's bytes as text."),
+            "encoding": text("`base64` if `data` is the tensor's bytes in base64."),
             "data": named("Data"),
             "parameters": {
                 "type": "object",
                 "properties": {
-                    "binary_data_size": count("Bytes of this tensor behind the JSON; there is no `data` then."),
+                    "binary_data_size": count("The size of this tensor's binary data after the JSON; \
+                        replaces `data`."),
                 },
             },
         },
@@ -93,13 +94,15 @@ fn request_output() -> Value {
         "type": "object",
         "required": ["name"],
         "properties": {
-            "name": text("The model's name for it."),
-            "encoding": text("`base64` to get its bytes as text."),
+            "name": text("The tensor's name in the model."),
+            "encoding": text("`base64` to get the tensor's bytes in base64."),
             "parameters": {
                 "type": "object",
                 "properties": {
-                    "binary_data": {"type": "boolean", "description": "Whether it comes as bytes behind the JSON."},
-                    "classification": count("Give this many of its largest elements, as texts value:index[:label]."),
+                    "binary_data": {"type": "boolean", "description": "Whether to return the tensor as \
+                        binary data after the JSON."},
+                    "classification": count("Return this many of the largest elements, as strings \
+                                             value:index[:label]."),
                 },
             },
         },

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{named, text};
 
 pub(super) fn schemas() -> Value {
-    let id = json!({"type": ["string", "number", "null"], "description": "Without it nothing is answered."});
+    let id = json!({"type": ["string", "number", "null"], "description": "If omitted, the call is a notification and has no response."});
     json!({
         "RpcRequest": {
             "oneOf": [named("RpcCall"), {"type": "array", "items": named("RpcCall"), "minItems": 1}],
@@ -17,7 +17,7 @@ pub(super) fn schemas() -> Value {
             "properties": {
                 "jsonrpc": {"const": "2.0"},
                 "id": id,
-                "method": text("For example infer, models.list, cluster.members; rpc.discover tells all."),
+                "method": text("For example infer, models.list, cluster.members; rpc.discover lists all."),
                 "params": {"type": "object"},
             },
         },

@@ -5,16 +5,17 @@ use serde_json::{Value, json};
 use super::text;
 
 pub(super) fn schemas() -> Value {
-    let model = || text("Which model; a tag behind a colon is its version, or `latest`.");
+    let model = || text("The model's name; a tag after a colon is its version, or `latest`.");
     let options = json!({
         "type": "object",
-        "description": "How the text is written: num_predict, temperature, top_k, top_p, repeat_penalty, seed, stop.",
+        "description": "Generation options: num_predict, temperature, top_k, top_p, repeat_penalty, seed, \
+                        stop.",
     });
     let format = json!({
-        "description": "What the answer must look like: a JSON object, or what a JSON Schema says.",
+        "description": "Structured output: any JSON object, or one that matches a JSON Schema.",
         "anyOf": [{"enum": ["json"]}, {"type": "object"}],
     });
-    let stream = json!({"type": "boolean", "default": true, "description": "Whether the answer comes token by token."});
+    let stream = json!({"type": "boolean", "default": true, "description": "Whether to stream the response token by token."});
     let request = |required: &[&str], properties: Value, example: Value| json!({"type": "object", "required": required, "properties": properties, "examples": [example]});
     json!({
         "OllamaChatRequest": request(
@@ -22,7 +23,7 @@ pub(super) fn schemas() -> Value {
             json!({
                 "model": model(),
                 "messages": {"type": "array", "items": {"type": "object", "required": ["role", "content"]}},
-                "tools": {"type": "array", "items": {"type": "object"}, "description": "What the model may call."},
+                "tools": {"type": "array", "items": {"type": "object"}, "description": "Tools that the model may call."},
                 "format": format,
                 "options": options,
                 "stream": stream,
@@ -33,9 +34,9 @@ pub(super) fn schemas() -> Value {
             &["model"],
             json!({
                 "model": model(),
-                "prompt": text("What is answered."),
-                "system": text("What the model is told before."),
-                "raw": {"type": "boolean", "description": "Whether the model reads the prompt as it is."},
+                "prompt": text("The prompt."),
+                "system": text("The system prompt."),
+                "raw": {"type": "boolean", "description": "Whether to skip the chat template."},
                 "format": format,
                 "options": options,
                 "stream": stream,
@@ -47,11 +48,11 @@ pub(super) fn schemas() -> Value {
             json!({
                 "model": model(),
                 "input": {
-                    "description": "A text, or texts.",
+                    "description": "A string or an array of strings.",
                     "anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}, "minItems": 1}],
                 },
-                "dimensions": {"type": "integer", "minimum": 1, "description": "How long vectors shall be."},
-                "truncate": {"type": "boolean", "default": true, "description": "Whether too long a text is cut, or refused."},
+                "dimensions": {"type": "integer", "minimum": 1, "description": "The number of dimensions of each embedding."},
+                "truncate": {"type": "boolean", "default": true, "description": "Whether a text that is too long is truncated instead of rejected."},
             }),
             json!({"model": "embed", "input": ["the left bearing is warm", "scratch on the lid"]}),
         ),
@@ -62,7 +63,7 @@ pub(super) fn schemas() -> Value {
         ),
         "OllamaShowRequest": {
             "type": "object",
-            "properties": {"model": model(), "name": text("The same by its first name.")},
+            "properties": {"model": model(), "name": text("The older name of `model`.")},
             "examples": [{"model": "talk"}],
         },
     })

@@ -11,9 +11,10 @@ pub(super) fn schemas() -> Value {
         "type": "object",
         "required": ["model", "input"],
         "properties": {
-            "model": text("Which model."),
+            "model": text("The model's name."),
             "input": {
-                "description": "A text, texts, tokens of one text, or tokens of texts. None may be empty.",
+                "description": "A string, an array of strings, an array of tokens, or an array of token \
+                                arrays. None may be empty.",
                 "anyOf": [
                     {"type": "string", "minLength": 1},
                     {
@@ -29,10 +30,10 @@ pub(super) fn schemas() -> Value {
             "encoding_format": {
                 "enum": ["float", "base64"],
                 "default": "float",
-                "description": "base64 is that of the vector's bytes: 32-bit floats, little-endian.",
+                "description": "base64 encodes the vector as little-endian 32-bit floats.",
             },
-            "dimensions": {"type": "integer", "minimum": 1, "description": "How long vectors shall be."},
-            "user": text("Passed over."),
+            "dimensions": {"type": "integer", "minimum": 1, "description": "The number of dimensions of each embedding."},
+            "user": text("Ignored."),
         },
         "examples": [{"model": "embed", "input": ["the left bearing is warm", "scratch on the lid"]}],
     }})

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::{count, list_of, text};
 
 pub(super) fn schemas() -> Value {
-    let score = json!({"type": "number", "description": "How sure the model is."});
+    let score = json!({"type": "number", "description": "The confidence score."});
     json!({
         "PredictForm": {
             "type": "object",
@@ -14,7 +14,8 @@ pub(super) fn schemas() -> Value {
                 "image": {
                     "type": "string",
                     "contentMediaType": "image/jpeg",
-                    "description": "The file. The name `file` does as well, or any other of the only file.",
+                    "description": "The image file. The part can also be named `file`, or anything if it is \
+                                    the only file.",
                 },
                 "top_k": {"type": "integer", "minimum": 1, "maximum": 1000},
                 "threshold": {"type": "number"},
@@ -25,8 +26,8 @@ pub(super) fn schemas() -> Value {
             "type": "object",
             "required": ["index", "score"],
             "properties": {
-                "label": text("The name of the class, where the model has names."),
-                "index": count("The number of the class."),
+                "label": text("The class name, if the model has labels."),
+                "index": count("The class index."),
                 "score": score,
             },
         },
@@ -34,8 +35,8 @@ pub(super) fn schemas() -> Value {
             "type": "object",
             "required": ["index", "score", "box"],
             "properties": {
-                "label": text("The name of the class, where the model has names."),
-                "index": count("The number of the class."),
+                "label": text("The class name, if the model has labels."),
+                "index": count("The class index."),
                 "score": score,
                 "box": {
                     "type": "array",
@@ -46,18 +47,18 @@ pub(super) fn schemas() -> Value {
                 },
             },
         },
-        "VerdictWord": {"type": "string", "description": "One word and the end of the line.", "examples": ["NOK\n"]},
+        "VerdictWord": {"type": "string", "description": "One word and a newline.", "examples": ["NOK\n"]},
     })
 }
 
 fn prediction() -> Value {
     json!({
         "type": "object",
-        "description": "Members that the model does not define are left out.",
+        "description": "Fields that the model does not define are omitted.",
         "required": ["model_name", "model_version"],
         "properties": {
-            "model_name": text("Which model ran."),
-            "model_version": text("Which version of it."),
+            "model_name": text("The model that ran."),
+            "model_version": text("The version that ran."),
             "labels": list_of("Label"),
             "boxes": list_of("Box"),
             "verdict": text("One word, for example OK or NOK."),

@@ -12,7 +12,7 @@ pub(super) fn schemas() -> Value {
             "properties": {
                 "parameters": {
                     "type": "object",
-                    "properties": {"unload_dependents": {"type": "boolean", "description": "Only to unload."}},
+                    "properties": {"unload_dependents": {"type": "boolean", "description": "For unload only."}},
                 },
             },
         },
@@ -23,12 +23,13 @@ pub(super) fn schemas() -> Value {
             "required": ["name", "version", "manifest"],
             "properties": {
                 "name": text("The model's name."),
-                "version": text("The version that it has become, or was already."),
-                "manifest": text("SHA-256 of the list of its files: members with the same have the same files."),
+                "version": text("The new version, or the existing one with the same content."),
+                "manifest": text("SHA-256 of the version's file list: equal hashes mean identical files."),
                 "inherited": {
                     "type": "array",
                     "items": { "type": "string" },
-                    "description": "The files that it has from the version before: settings, labels, tokenizer.",
+                    "description": "The files inherited from the previous version: settings, labels, \
+                                    tokenizer.",
                 },
             },
         },
@@ -37,10 +38,10 @@ pub(super) fn schemas() -> Value {
             "required": ["node", "name", "done", "absent"],
             "properties": {
                 "node": text("The node's id."),
-                "name": text("Its name for people."),
+                "name": text("The node's name."),
                 "done": {"type": "boolean"},
-                "absent": {"type": "boolean", "description": "It does not have the model at all."},
-                "reason": text("Why it did not."),
+                "absent": {"type": "boolean", "description": "The node does not have the model."},
+                "reason": text("The reason for the failure."),
             },
         },
     })

@@ -11,32 +11,32 @@ pub(super) fn schemas() -> Value {
         "properties": {
             "role": {"enum": ["system", "developer", "user", "assistant", "tool"]},
             "content": {
-                "description": "A text, or parts of which each has one.",
+                "description": "A string, or an array of text parts.",
                 "anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "object"}}],
             },
         },
     });
     let mut chat = options();
     chat["messages"] = json!({"type": "array", "items": message, "minItems": 1});
-    chat["tools"] =
-        json!({"type": "array", "items": {"type": "object"}, "description": "What the model may call."});
+    chat["tools"] = json!({"type": "array", "items": {"type": "object"}, "description": "Tools that the model may call."});
     chat["tool_choice"] = json!({
-        "description": "Whether it does: as it thinks best, never, at least one tool, or this one.",
+        "description": "Whether the model calls tools: automatically, never, at least one, or the named one.",
         "anyOf": [{"enum": ["auto", "none", "required"]}, {"type": "object", "required": ["function"]}],
         "default": "auto",
     });
     chat["chat_template_kwargs"] = json!({
         "type": "object",
-        "description": "What the model's chat template is told, such as `enable_thinking`.",
+        "description": "Variables for the model's chat template, such as `enable_thinking`.",
     });
-    chat["logprobs"] = json!({"type": "boolean", "description": "Tell how likely each token was."});
-    chat["top_logprobs"] = count("So many likely tokens are told beside each, at most 20.");
+    chat["logprobs"] = json!({"type": "boolean", "description": "Return the log probability of each token."});
+    chat["top_logprobs"] = count("The number of most likely tokens to return at each position, at most 20.");
     let mut plain = options();
     plain["prompt"] = json!({
-        "description": "A text, its tokens, or a list of either: each has an answer of its own.",
+        "description": "A string, its tokens, or an array of either: each prompt gets its own completion.",
         "anyOf": [{"type": "string"}, {"type": "array", "minItems": 1}],
     });
-    plain["logprobs"] = count("Tell how likely each token was, and so many others beside it, at most 20.");
+    plain["logprobs"] =
+        count("Return the log probability of each token and of this many alternatives, at most 20.");
     json!({
         "ChatRequest": {
             "type": "object",
@@ -52,8 +52,8 @@ pub(super) fn schemas() -> Value {
         },
         "ChatEvents": {
             "type": "string",
-            "description": "Server-sent events; the data of each is a part of the answer, in the end [DONE]. An error \
-                            after the first comes as the last one.",
+            "description": "Server-sent events; the data of each is a chunk of the response, and finally \
+                            [DONE]. An error after the first event is sent as the last event.",
         },
     })
 }
@@ -63,22 +63,22 @@ fn options() -> Value {
     let number = |about: &str| json!({"type": "number", "description": about});
     let flag = |about: &str| json!({"type": "boolean", "description": about});
     json!({
-        "model": text("Which model; may be left out where there is one language model."),
-        "max_tokens": count("Most tokens of the answer; without it as many as the node has room for."),
-        "max_completion_tokens": count("The same by its later name."),
-        "temperature": number("0 always takes the likeliest token."),
-        "top_p": number("Draws from the likeliest tokens only, which together have this probability."),
-        "top_k": {"type": "integer", "description": "Draws from so many of the likeliest tokens only."},
-        "min_p": number("Draws from tokens only that are at least so likely, as a part of the likeliest one's probability."),
-        "repetition_penalty": number("Above 1, tokens that were there before become less likely."),
-        "seed": {"type": "integer", "description": "The same seed gives the same text again."},
+        "model": text("The model's name; optional if there is only one language model."),
+        "max_tokens": count("Maximum tokens to generate; default: as many as the node has capacity for."),
+        "max_completion_tokens": count("The newer name of `max_tokens`."),
+        "temperature": number("0 always picks the most likely token."),
+        "top_p": number("Samples only from the most likely tokens with this cumulative probability."),
+        "top_k": {"type": "integer", "description": "Samples only from this many of the most likely tokens."},
+        "min_p": number("Minimum probability of a token, relative to the most likely one."),
+        "repetition_penalty": number("Above 1, repeated tokens become less likely."),
+        "seed": {"type": "integer", "description": "The same seed gives the same output."},
         "stop": {
-            "description": "Texts that end the answer, and are no part of it: at most 16.",
+            "description": "Up to 16 stop sequences; they are not included in the output.",
             "anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}, "maxItems": 16}],
         },
         "response_format": {
             "type": "object",
-            "description": "What the answer must look like: every token keeps to it.",
+            "description": "Structured output: generation is constrained to this format.",
             "required": ["type"],
             "properties": {
                 "type": {"enum": ["text", "json_object", "json_schema"]},
@@ -89,11 +89,11 @@ fn options() -> Value {
                 },
             },
         },
-        "n": {"type": "integer", "minimum": 1, "maximum": 8, "description": "How many answers."},
-        "stream": flag("Whether the answer comes token by token."),
+        "n": {"type": "integer", "minimum": 1, "maximum": 8, "description": "The number of choices to generate."},
+        "stream": flag("Whether to stream the response token by token."),
         "stream_options": {
             "type": "object",
-            "properties": {"include_usage": flag("Whether the last part says what it took.")},
+            "properties": {"include_usage": flag("Whether the last chunk reports token usage.")},
         },
     })
 }
