@@ -36,13 +36,14 @@ pub struct WholeApiKey {
 /// A text that is no API key. It is not repeated: it may be most of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is no API key: one is {API_KEY_MARK}, 16 digits, _ and 43 characters; `lineside keys create` makes one"
+    "this is not an API key: expected {API_KEY_MARK}, 16 digits, _ and 43 characters; `lineside keys create` \
+     makes one"
 )]
 pub struct InvalidApiKey;
 
 /// A text that is no id of an API key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no API key's id: it has 16 digits of 0-9 and a-f; `lineside keys list` shows them")]
+#[error("{0:?} is not an API key id: it has 16 digits of 0-9 and a-f; `lineside keys list` shows them")]
 pub struct InvalidApiKeyId(String);
 
 impl WholeApiKey {

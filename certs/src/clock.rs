@@ -83,7 +83,8 @@ impl Clock {
             Ok(kept) => self.raise(kept),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::warn!(file = %path.display(), %error, "the kept time cannot be read; going without it");
+                tracing::warn!(file = %path.display(), %error, "the saved time cannot be read and is \
+                    ignored");
             }
         }
         self

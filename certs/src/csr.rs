@@ -61,10 +61,10 @@ pub enum CsrError {
     #[error("it has {0} bytes, at most {CSR_BYTES_MAX} are read")]
     TooLong(usize),
     /// It is no PKCS #10.
-    #[error("it is no certificate request (PKCS #10, DER): {0}")]
+    #[error("it is not a certificate request (PKCS #10, DER): {0}")]
     Unreadable(String),
     /// A key of another kind.
-    #[error("its key is not ECDSA on P-256, the one kind that is certified")]
+    #[error("its key is not ECDSA on P-256, the only supported type")]
     OtherKey,
     /// Its sender does not have the private key, or it was changed on its way.
     #[error(

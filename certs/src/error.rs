@@ -9,24 +9,24 @@ use crate::{AuthorityError, PeerIdentityError, disk::Unsafe, x509::readable};
 pub enum IdentityError {
     /// There is none.
     #[error(
-        "{} holds no identity: make a line with `lineside token create` on the machine with the authority, and join here \
-         with it (`lineside up --join LINE`)",
+        "{} holds no identity: run `lineside token create` on the CA host, and paste the join command here \
+         (`lineside up --join TOKEN`)",
         .0.display()
     )]
     Missing(PathBuf),
     /// A part of it is not there.
     #[error(
-        "{} is missing: an identity is cert.pem, key.pem and ca.pem; restore all of them from one backup, or move the \
-         directory away and join anew with a line of `lineside token create`",
+        "{} is missing: an identity is cert.pem, key.pem and ca.pem; restore all of them from one backup, or \
+         move the directory away and join again with a token from `lineside token create`",
         .0.display()
     )]
     Incomplete(PathBuf),
     /// The cluster's authority is here, and no identity: a first start that was cut off, or a directory that
     /// was lost.
     #[error(
-        "{} holds a cluster's authority but there is no identity in {}: give this machine one (`lineside certs request`, \
-         `certs sign` and `certs install`, all of them here); or, if the cluster was only just begun, remove the \
-         authority and start again",
+        "{} holds a cluster's CA but there is no identity in {}: create one on this machine (`lineside certs \
+         request`, `certs sign` and `certs install`); or, if the cluster was only just created, remove the \
+         CA and start again",
         authority.display(),
         identity.display()
     )]
@@ -40,7 +40,10 @@ pub enum IdentityError {
     #[error("{} already holds an identity; it is never replaced (name another directory, or move it away)", .0.display())]
     Exists(PathBuf),
     /// A renewed certificate is of another member than the one that is there.
-    #[error("the identity in {} is another member's than the renewed one; it was not touched", .0.display())]
+    #[error(
+        "the identity in {} belongs to another member than the renewed one; it was not changed",
+        .0.display()
+    )]
     OtherMember(PathBuf),
     /// Others can read the key or look into the directory.
     #[error(transparent)]
@@ -65,22 +68,22 @@ pub enum IdentityError {
     },
     /// Key and certificate are of different identities.
     #[error(
-        "{} and the key beside it do not belong together: restore both from one backup, or move them away and join anew \
-         with a line of `lineside token create`",
+        "{} and the key beside it do not belong together: restore both from one backup, or move them away \
+         and join again with a token from `lineside token create`",
         .0.display()
     )]
     KeyMismatch(PathBuf),
     /// The certificate was signed by another authority than the one beside it.
     #[error(
-        "{} was not signed by the authority beside it (ca.pem): they are of different clusters; restore the whole \
+        "{} was not signed by the CA beside it (ca.pem): they are of different clusters; restore the whole \
          directory of one identity",
         .0.display()
     )]
     ForeignAuthority(PathBuf),
     /// The authority was rotated, and this member missed all of it.
     #[error(
-        "{} was signed by the authority g{generation}, which the cluster trusts no more since its authority was rotated: \
-         move the directory away and join anew with a line of `lineside token create`",
+        "{} was signed by the CA g{generation}, which is no longer trusted since the CA was rotated: move \
+         the directory away and join again with a token from `lineside token create`",
         path.display()
     )]
     Retired {
@@ -91,8 +94,8 @@ pub enum IdentityError {
     },
     /// The certificate names no member.
     #[error(
-        "{}: {error}; move it away and join with a line of `lineside token create`, or have one signed (`lineside certs \
-         sign`)",
+        "{}: {error}; move it away and join with a token from `lineside token create`, or have one signed \
+         (`lineside certs sign`)",
         path.display()
     )]
     NoMember {
@@ -103,9 +106,9 @@ pub enum IdentityError {
     },
     /// The certificate's time is over.
     #[error(
-        "the certificate of {name:?} expired on {} (this machine's clock says {}): a member that runs has it renewed by \
-         one with the authority's key, while that is allowed (certs.renew_expired_within); else set the clock, or join anew \
-         with a line of `lineside token create`",
+        "the certificate of {name:?} expired on {} (this machine's clock says {}): a CA host renews it for a \
+         running member within certs.renew_expired_within; otherwise set the clock, or join again with a \
+         token from `lineside token create`",
         readable(*since),
         readable(*now)
     )]
@@ -119,8 +122,8 @@ pub enum IdentityError {
     },
     /// The cluster took the certificate back.
     #[error(
-        "the certificate of {name:?} was revoked: nobody in the cluster speaks with this machine; if that was a mistake, \
-         move the identity away and join anew with a line of `lineside token create`"
+        "the certificate of {name:?} was revoked: the cluster rejects this machine; if that was a mistake, \
+         move the identity away and join again with a token from `lineside token create`"
     )]
     Revoked {
         /// The holder's name.
@@ -133,7 +136,10 @@ pub enum IdentityError {
     )]
     RequestExists(PathBuf),
     /// There is no request for a certificate.
-    #[error("{} is missing: an answer is installed where its request was made (`lineside certs request`)", .0.display())]
+    #[error(
+        "{} is missing: install the signed certificate where the request was made (`lineside certs request`)",
+        .0.display()
+    )]
     RequestMissing(PathBuf),
     /// The cluster could not be made.
     #[error(transparent)]
@@ -146,5 +152,5 @@ impl IdentityError {
                                       line of `lineside token create`";
     /// What to do about a trust list.
     pub(crate) const FETCHED_ANEW: &str =
-        "restore it, or remove it: this member then fetches it anew from the others";
+        "restore it, or remove it: this member then fetches it again from the others";
 }

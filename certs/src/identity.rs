@@ -450,7 +450,7 @@ impl Places {
                 }
             }
             (None, Some(bare)) => Ok(bare),
-            (None, None) => Err(damaged(&self.authority, "it holds no authority")),
+            (None, None) => Err(damaged(&self.authority, "it holds no CA")),
         }
     }
 }

@@ -92,15 +92,15 @@ pub(crate) fn open(content: &str, passphrase: &str) -> Result<Zeroizing<String>,
     let file: SealedKey =
         serde_json::from_str(content).map_err(|error| SealError::Damaged(error.to_string()))?;
     if file.format != FORMAT {
-        return Err(damaged("it was sealed in a way that is not known here"));
+        return Err(damaged("it was encrypted with an unknown algorithm"));
     }
     if file.memory_kib > MEMORY_KIB_MAX || file.passes > PASSES_MAX {
-        return Err(damaged("its cost is beyond what is done"));
+        return Err(damaged("its key derivation cost is too high"));
     }
     let nonce: [u8; NONCE_LEN] =
         file.nonce.try_into().map_err(|_| damaged("its nonce has the wrong length"))?;
     let key = derive(passphrase, &file.salt, file.memory_kib, file.passes)
-        .ok_or_else(|| damaged("its cost or its salt is impossible"))?;
+        .ok_or_else(|| damaged("its cost or its salt is invalid"))?;
     let mut sealed = Zeroizing::new(file.sealed);
     let opened = key
         .open_in_place(Nonce::from(&nonce), bound(file.memory_kib, file.passes), &mut sealed)

@@ -42,7 +42,7 @@ pub enum PeerIdentityError {
     #[error("the certificate has {0} URI names; a member's has exactly one: it was not issued by lineside")]
     UriCount(usize),
     /// Its URI is no member's.
-    #[error("{0:?} is no member's name; it reads spiffe://<cluster id>/<role>/<node id>")]
+    #[error("{0:?} is not a member name: expected spiffe://<cluster id>/<role>/<node id>")]
     NotAMember(String),
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct Block {
 /// Why a text is no PEM.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidPem {
-    #[error("it is no text")]
+    #[error("it is not UTF-8 text")]
     NotText,
     #[error("line {0} is cut off")]
     CutOff(usize),

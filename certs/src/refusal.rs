@@ -9,22 +9,22 @@
 pub enum Refusal {
     /// Alerts 48 and 51.
     #[error(
-        "the two sides belong to different clusters: one certificate was not signed by an authority that the other \
-         trusts; use an identity of this cluster, or join it anew (`lineside token create` on a machine that may, then \
-         `lineside up --join`)"
+        "the two sides belong to different clusters: one certificate was not signed by a CA that the other \
+         trusts; use an identity of this cluster, or join it again (`lineside token create` on a CA host, \
+         then `lineside up --join`)"
     )]
     UnknownAuthority,
     /// The authority was replaced, and its certificates with it.
     #[error(
-        "the cluster's authority was replaced, and the certificate is of the one before; join again (`lineside token \
-         create` on a machine that may, then `lineside up --join`)"
+        "the cluster's CA was rotated, and the certificate is from the previous one; join again (`lineside \
+         token create` on a CA host, then `lineside up --join`)"
     )]
     RetiredAuthority,
     /// Alert 45.
     #[error(
-        "a certificate has expired, or a clock is wrong; see `date` and `lineside certs show` on both machines. A member \
-         that runs gets a new one from one with the authority's key; after more than a year it joins again (`lineside token \
-         create`)"
+        "a certificate has expired, or a clock is wrong; see `date` and `lineside certs show` on both \
+         machines. A running member gets a new one from a CA host; after more than a year it must join again \
+         (`lineside token create`)"
     )]
     Expired,
     /// Alert 44.

@@ -76,7 +76,8 @@ pub enum InvalidToken {
     },
     /// It does not say whom to ask.
     #[error(
-        "the join token does not say where to join: put @HOST:PORT behind it, the address of the machine that made it"
+        "the join token does not say where to join: append @HOST:PORT, the address of the machine that \
+         created it"
     )]
     NoAddress,
     /// More addresses than a token has.
@@ -84,7 +85,8 @@ pub enum InvalidToken {
     TooManyAddresses(usize),
     /// An address that cannot be one.
     #[error(
-        "{address:?} in the join token is no address ({reason}): write host:7443, 10.0.0.7:7443 or [fd00::7]:7443"
+        "{address:?} in the join token is not an address ({reason}): write host:7443, 10.0.0.7:7443 or \
+         [fd00::7]:7443"
     )]
     Address {
         /// What stands there.
@@ -167,7 +169,7 @@ impl Token {
             [] | [_] | [_, _] => return Err(InvalidToken::CutOff),
             [..] => return Err(InvalidToken::TooManyParts),
         };
-        let authority = *decode(authority, "the authority's fingerprint")?;
+        let authority = *decode(authority, "the CA's fingerprint")?;
         let id = TokenId(*decode(id, "the id")?);
         let secret = decode(secret, "the secret")?;
         let addresses = match addresses {
@@ -292,7 +294,7 @@ impl fmt::Debug for TokenId {
 
 /// Why a text is no token's id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no token's id: it has 16 digits of 0-9 and a-f; `lineside token list` shows them")]
+#[error("{0:?} is not a token id: it has 16 digits of 0-9 and a-f; `lineside token list` shows them")]
 pub struct InvalidTokenId(String);
 
 impl FromStr for TokenId {

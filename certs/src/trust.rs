@@ -98,7 +98,7 @@ pub enum TrustError {
         own: ClusterId,
     },
     /// There is a newer one here.
-    #[error("the trust list has the number {number}, and {known} is known: an older one is never taken back")]
+    #[error("the trust list has the number {number}, and {known} is known: an older one is never accepted")]
     Older {
         /// The trust list's number.
         number: u64,
@@ -111,13 +111,13 @@ pub enum TrustError {
     SameNumber(u64),
     /// No authority that is trusted has signed it.
     #[error(
-        "no authority that this machine trusts has signed the trust list: it was changed on its way, or this machine \
-         missed a whole rotation of the authority and has to join again"
+        "no CA that this machine trusts has signed the trust list: it was changed in transit, or this \
+         machine missed a whole CA rotation and has to join again"
     )]
     NotSigned,
     /// It is new and brings an old revocation list along, which would undo a revocation.
     #[error(
-        "the trust list has the revocation list {number} of the authority g{generation}, and {known} is known: what \
+        "the trust list has the revocation list {number} of the CA g{generation}, and {known} is known: what \
          was revoked stays revoked"
     )]
     OlderCrl {
@@ -130,8 +130,8 @@ pub enum TrustError {
     },
     /// The key of an authority would change without a rotation.
     #[error(
-        "the trust list has another key for the authority g{0} than the one that is known: have two machines with the \
-         authority's key each begun a rotation?"
+        "the trust list has another key for the CA g{0} than the known one: did two CA hosts each start a \
+         rotation?"
     )]
     OtherAuthority(u32),
 }
@@ -373,7 +373,7 @@ impl Trust {
             return Err(TrustError::Damaged("it has the number 0".to_owned()));
         }
         if !roots.iter().any(|root| root.generation == list.issuing) {
-            let text = format!("the authority g{} is to sign and is not in it", list.issuing);
+            let text = format!("the signing CA g{} is not in it", list.issuing);
             return Err(TrustError::Damaged(text));
         }
         if list.revoked_nodes.len() > REVOKED_MAX {
@@ -396,12 +396,13 @@ impl Root {
         let damaged = |text: &str| TrustError::Damaged(text.to_owned());
         let facts = Facts::of(&certificate).map_err(|error| TrustError::Damaged(error.to_string()))?;
         let cluster = facts.only_uri().ok().and_then(parse_cluster_uri).filter(|_| facts.is_authority);
-        let cluster = cluster.ok_or_else(|| damaged("a certificate in it is not a cluster's authority's"))?;
+        let cluster =
+            cluster.ok_or_else(|| damaged("a certificate in it is not a cluster's CA certificate"))?;
         if !facts.is_self_issued {
-            return Err(damaged("the certificate of an authority in it was signed by another one"));
+            return Err(damaged("the certificate of a CA in it was signed by another one"));
         }
         let generation = generation_of(&facts.subject)
-            .ok_or_else(|| damaged("an authority in it has no generation in its name"))?;
+            .ok_or_else(|| damaged("a CA in it has no generation in its name"))?;
         let public_key = facts.public_key;
         let crl = None;
         let crl_number = 0;
@@ -458,9 +459,7 @@ fn check_keys(list: &TrustList) -> Result<(), TrustError> {
 fn check_count(authorities: usize) -> Result<(), TrustError> {
     match authorities {
         1..=AUTHORITIES_MAX => Ok(()),
-        other => {
-            Err(TrustError::Damaged(format!("it has {other} authorities, there are 1 to {AUTHORITIES_MAX}")))
-        }
+        other => Err(TrustError::Damaged(format!("it has {other} CAs, there are 1 to {AUTHORITIES_MAX}"))),
     }
 }
 
@@ -468,7 +467,7 @@ fn check_order(roots: &[Root]) -> Result<(), TrustError> {
     if roots.is_sorted_by(|older, newer| older.generation < newer.generation) {
         Ok(())
     } else {
-        Err(TrustError::Damaged("its authorities are not in the order of their age".to_owned()))
+        Err(TrustError::Damaged("its CAs are not ordered by age".to_owned()))
     }
 }
 

@@ -77,11 +77,11 @@ impl FromStr for WebName {
             return Err(refused("it is neither an IP address nor a DNS name"));
         }
         if is_below(&name, MEMBERS_DOMAIN) {
-            return Err(refused("names under .internal are those of members for each other"));
+            return Err(refused("names under .internal are reserved for connections between members"));
         }
         if !name.contains('.') && name != "localhost" {
             // Name constraints know domains and what is below them: one that allowed this would allow all names.
-            return Err(refused("a name of one word cannot be told from a public one; add .local, say"));
+            return Err(refused("a single-label name could be a public one; add .local, for example"));
         }
         if DOMAINS.iter().any(|domain| is_below(&name, domain)) && !is_only_a_domain(&name) {
             Ok(Self::Dns(name))

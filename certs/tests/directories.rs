@@ -191,7 +191,7 @@ fn a_trust_list_that_lost_its_end_is_named_and_can_be_removed() {
         let error = machine.start().unwrap_err();
         assert!(matches!(error, IdentityError::Damaged { .. }), "{error}");
         let text = error.to_string();
-        assert!(text.contains("trust.bin is damaged") && text.contains("fetches it anew"), "{text}");
+        assert!(text.contains("trust.bin is damaged") && text.contains("fetches it again"), "{text}");
     }
     fs::remove_file(machine.file("trust.bin")).unwrap();
     let (again, made) = machine.start().unwrap();

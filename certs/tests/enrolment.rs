@@ -140,7 +140,7 @@ fn what_is_no_request_is_not_read() {
     for text in &wrong {
         let error = request_from_pem(text).unwrap_err();
         assert!(
-            matches!(error, EnrolError::File(_)) && error.to_string().contains("brought again"),
+            matches!(error, EnrolError::File(_)) && error.to_string().contains("copy it again"),
             "{error}"
         );
     }

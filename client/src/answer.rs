@@ -13,7 +13,7 @@ use crate::{Element, InferReply};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AnswerError {
     /// There is no such output.
-    #[error("the answer has no output {wanted:?}; it has {}", there.join(", "))]
+    #[error("the response has no output {wanted:?}; it has {}", there.join(", "))]
     NoOutput {
         /// The name asked for.
         wanted: String,
@@ -214,7 +214,7 @@ mod tests {
         assert_eq!(error, "the output \"sum\" holds FP32, not FP64");
         assert!(output.to_strings().is_err());
         let error = answer.output("total").unwrap_err().to_string();
-        assert_eq!(error, "the answer has no output \"total\"; it has sum");
+        assert_eq!(error, "the response has no output \"total\"; it has sum");
     }
 
     #[test]

@@ -71,7 +71,7 @@ pub enum CallError {
         retry_after: Duration,
     },
     /// The last try broke off, and no other was allowed or left.
-    #[error("lost {node} before its answer, after {attempts} tries: {reason}")]
+    #[error("lost {node} before its response, after {attempts} attempts: {reason}")]
     Lost {
         /// The node of the last try.
         node: NodeId,
@@ -81,7 +81,7 @@ pub enum CallError {
         reason: String,
     },
     /// Time ran out.
-    #[error("no answer within the deadline, after {attempts} tries")]
+    #[error("no response within the timeout, after {attempts} attempts")]
     Late {
         /// Tries made.
         attempts: u8,

@@ -70,7 +70,8 @@ fn tell_clock(address: SocketAddr, theirs: u64) {
     let ours = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     if ours.abs_diff(theirs) > CLOCK_APART_MAX.as_secs() {
         let ahead_s = i128::from(theirs) - i128::from(ours);
-        warn!(%address, %ahead_s, "the authority's clock is ahead of this machine's by this: set the one that is wrong");
+        warn!(%address, %ahead_s, "the CA host's clock is ahead of this machine's: set the one that is \
+                                   wrong");
     }
 }
 
@@ -173,7 +174,7 @@ impl JoinAttempt<'_> {
                 Ok(addresses)
             }
             Ok(Err(error)) => Err(TryError::Unresolved(error.to_string())),
-            Err(_) => Err(TryError::Unresolved("the name service does not answer".to_owned())),
+            Err(_) => Err(TryError::Unresolved("the DNS lookup timed out".to_owned())),
         }
     }
 

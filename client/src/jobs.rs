@@ -176,7 +176,7 @@ pub enum JobError {
     #[error("job {} has failed: {}", .0.id, .0.error.as_deref().unwrap_or("it was cancelled"))]
     Failed(Box<Job>),
     /// Its result is something else.
-    #[error("the result of the job has another form: {0}")]
+    #[error("the job's result has an unexpected format: {0}")]
     Form(#[from] serde_json::Error),
 }
 
@@ -293,7 +293,7 @@ impl Jobs {
         // A long one, or one that is no JSON, is not in the document of its job.
         let none = || {
             <serde_json::Error as serde::de::Error>::custom(
-                "it is no JSON, or too long: get /v1/predictions/ID/output",
+                "it is not JSON, or too long: get /v1/predictions/ID/output",
             )
         };
         Ok(serde_json::from_value(job.output.ok_or_else(none)?)?)

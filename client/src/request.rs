@@ -175,7 +175,7 @@ impl InferRequest {
         Answer::new(reply).map_err(|fault| CallError::Lost {
             node,
             attempts,
-            reason: format!("its answer cannot be read: {}", fault.message),
+            reason: format!("its response cannot be read: {}", fault.message),
         })
     }
 

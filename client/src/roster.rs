@@ -285,7 +285,7 @@ fn combine(model: &mut ModelInfo, other: ModelInfo) {
 
 /// What two nodes say of how they run one version. What is measured is the better one's, for it depends on the machine.
 fn agreed(mut better: Box<EngineInfo>, worse: &EngineInfo, both_serve: bool) -> Box<EngineInfo> {
-    const DIFFER: &str = "the nodes have different files of this version, so their answers may differ";
+    const DIFFER: &str = "the nodes have different files of this version, so their responses may differ";
     better.on_demand |= worse.on_demand;
     better.isolation = better.isolation.take().or_else(|| worse.isolation.clone());
     let are_known = !better.sha256.is_empty() && !worse.sha256.is_empty();

@@ -214,7 +214,7 @@ impl TextRequest {
                 return Ok(Text { text, end });
             }
         }
-        let reason = "the text ended without saying how".to_owned();
+        let reason = "the generation ended without a finish reason".to_owned();
         Err(CallError::Lost { node: items.node, attempts: items.attempts, reason })
     }
 }

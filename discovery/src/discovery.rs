@@ -230,7 +230,7 @@ impl Discovery {
         let mut ended = self.0.ended.clone();
         let gone = async { while ended.changed().await.is_ok() {} };
         if timeout(LEAVE_MAX, gone).await.is_err() {
-            tracing::warn!("the goodbye was not said in time");
+            tracing::warn!("the cluster was not notified in time that this member is leaving");
         }
     }
 }

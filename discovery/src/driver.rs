@@ -166,7 +166,7 @@ impl Driver {
             event = self.wait(&mut inlets).await;
         }
         if timeout(LAST_WRITE_WITHIN, self.remember_the_last()).await.is_err() {
-            tracing::warn!("the members could not be remembered: the disk does not answer");
+            tracing::warn!("the member list could not be saved: the disk does not respond");
         }
         if let Some(mdns) = &mut self.mdns {
             mdns.leave().await;

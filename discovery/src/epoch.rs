@@ -85,7 +85,7 @@ fn tell_damaged(path: &Path, epoch: u64) {
     let aside = aside.map_or_else(|error| error.to_string(), |aside| aside.display().to_string());
     tracing::warn!(
         file = %path.display(), aside, epoch,
-        "the count of starts is damaged, and begins anew far above what it can have been"
+        "the start counter is damaged, and restarts from a much higher value"
     );
 }
 

@@ -35,7 +35,9 @@ pub enum DiscoveryError {
         source: io::Error,
     },
     /// Nobody could reach this member.
-    #[error("{address} is no address that other members can dial: give one of this machine's, with a port")]
+    #[error(
+        "{address} is not an address that other members can dial: give one of this machine's, with a port"
+    )]
     Address {
         /// The address that this member would tell.
         address: SocketAddr,

@@ -230,7 +230,7 @@ impl Mdns {
             self.warned = true;
             tracing::warn!(
                 %reason,
-                "mDNS does not work here: members find each other by seeds and by what they remember only"
+                "mDNS does not work here: only seeds and the saved member list are used for discovery"
             );
         }
     }
@@ -329,7 +329,8 @@ impl Daemon {
                 counts = counted => {
                     self.counts = None;
                     if let Some(count) = counts.ok().and_then(|counts| flood(&counts)) {
-                        let text = format!("a flood of records: {count} are held; it begins anew in a while");
+                        let text = format!("too many mDNS records: {count} are held; discovery restarts \
+                                            shortly");
                         return BrowseResult::Failed(Error::Msg(text));
                     }
                 }

@@ -31,8 +31,8 @@ pub struct Pace {
 pub enum PaceError {
     /// Others are asked for the rest of the interval, and their answer takes two ways.
     #[error(
-        "a probe's timeout of {timeout:?} is more than half of the interval of {interval:?}: others that are asked to ask, \
-         too, would have no time to answer, and members that live would be suspected"
+        "a probe's timeout of {timeout:?} is more than half of the interval of {interval:?}: indirect probes \
+         would have no time to respond, and healthy members would be suspected"
     )]
     TimeoutTooLong {
         /// The timeout.

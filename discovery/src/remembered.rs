@@ -169,7 +169,7 @@ impl Remembered {
             Ok(()) => self.written = written,
             Err(error) => {
                 let path = self.directory.join(MEMBERS_FILE);
-                tracing::warn!(path = %path.display(), error, "the members could not be remembered");
+                tracing::warn!(path = %path.display(), error, "the member list could not be saved");
             }
         }
     }

@@ -328,7 +328,7 @@ impl WatchedStream {
         }
         let until = *self.writing_until.get_or_insert_with(|| Instant::now() + self.patience.write);
         if self.write_alarm.poll(cx, until) {
-            Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client left its answer unread")))
+            Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client did not read its response")))
         } else {
             Poll::Pending
         }

@@ -39,13 +39,14 @@ pub(crate) fn check(head: &Parts, allowed: &[String]) -> Result<(), Fault> {
     if scheme == "https" || is_of_the_network(&page) {
         Ok(())
     } else {
-        Err(refused("a page whose name anybody could have made to lead here"))
+        Err(refused("a page whose host name could be used for DNS rebinding"))
     }
 }
 
 fn refused(what: &str) -> Fault {
     let text = format!(
-        "{what} may not ask this gateway to work: if you trust it, list the host of its Origin in gateway.allowed_origins"
+        "{what} may not send this request: if you trust it, list the host of its Origin in \
+         gateway.allowed_origins"
     );
     Fault::new(FaultCode::PermissionDenied, text)
 }
@@ -135,7 +136,7 @@ mod tests {
         let words_of = |origin: &str, host: &str| from(origin, host).unwrap_or_default();
         for host in ["evil.example:8080", "localhost.evil.example:8080", "local.", "10.0.0.7.evil.example"] {
             let words = words_of(&format!("http://{host}"), host);
-            assert_eq!(words.starts_with("a page whose name"), host != "local.", "{host}: {words}");
+            assert_eq!(words.starts_with("a page whose host name"), host != "local.", "{host}: {words}");
         }
         for host in ["press.plant.lan", "press.home.arpa", "a.localhost", "press.corp"] {
             assert_eq!(from(&format!("http://{host}:8080"), host), None, "{host}");

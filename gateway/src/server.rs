@@ -60,7 +60,7 @@ pub enum GatewayError {
         reason: String,
     },
     /// A shard ended by a panic. The others were stopped in order.
-    #[error("shard {shard} of the gateway ended by a defect; see the log")]
+    #[error("shard {shard} of the gateway ended with an internal error; see the log")]
     Panicked {
         /// Which, from 0.
         shard: usize,

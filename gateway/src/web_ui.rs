@@ -87,11 +87,7 @@ pub(crate) fn file(head: &Parts) -> Result<HttpResponse, Rejection> {
     let name = head.uri.path().trim_end_matches('/').rsplit('/').next().filter(|name| !name.is_empty());
     let at = name.map_or(Some(0), |name| FILES.iter().position(|(own, ..)| *own == name));
     let at = at.ok_or_else(|| {
-        Rejection::new(
-            StatusCode::NOT_FOUND,
-            "NOT_FOUND",
-            "the page has no file of this name; it begins at /",
-        )
+        Rejection::new(StatusCode::NOT_FOUND, "NOT_FOUND", "the web UI has no file of this name; open /")
     })?;
     let (_, media, text) = FILES[at];
     let File { media, plain, packed, tag } = PACKED[at].get_or_init(|| match at {

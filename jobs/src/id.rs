@@ -25,7 +25,7 @@ impl JobId {
 
 /// A text that names no job.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no id of a job: that is a member's id, a hyphen, and 16 hexadecimal digits")]
+#[error("{0:?} is not a job id: expected a member's id, a hyphen, and 16 hexadecimal digits")]
 pub struct InvalidJobId(String);
 
 impl fmt::Display for JobId {

@@ -85,7 +85,7 @@ impl Runner {
                 Ok(true) => LOOK.min(due),
                 Ok(false) => due,
                 Err(error) => {
-                    warn!(%error, "jobs wait: their store fails");
+                    warn!(%error, "jobs wait: the job store is failing");
                     STORE_AGAIN
                 }
             };
@@ -128,7 +128,7 @@ impl Runner {
         match self.store.tidy(now).await {
             Ok(next) => next.map_or(latest, |next| next.clamp(now + 1, latest)),
             Err(error) => {
-                warn!(%error, "jobs that are due wait: their store does not answer");
+                warn!(%error, "jobs that are due wait: the job store does not respond");
                 latest
             }
         }
@@ -204,7 +204,7 @@ async fn record(store: &dyn JobStore, ticket: Ticket, ended: Ended) {
             // Cancelled, or taken over by another try: the store has said so to whoever watches.
             Err(StoreError::Stale { .. }) => return debug!(job = %id, "a late result is not taken"),
             Err(error) => {
-                warn!(job = %id, %error, "the result of a job waits: its store fails");
+                warn!(job = %id, %error, "the result of a job waits: the job store is failing");
                 broken += u32::from(!matches!(error, StoreError::Full(_)));
             }
         }

@@ -77,7 +77,7 @@ pub async fn run_server(config: ServerConfig, state: watch::Sender<Result<Server
             }
             Err(reason) => reason,
         };
-        tracing::warn!(%reason, "the server that keeps copies of jobs does not run");
+        tracing::warn!(%reason, "the job replication server is not running");
         drop(state.send_replace(Err(reason.to_string())));
         if WELL_AFTER <= started.elapsed() {
             pause = PAUSE.0;

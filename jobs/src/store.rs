@@ -125,7 +125,7 @@ pub struct Notice {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
     /// Nothing was stored. Room comes back when jobs end and their results expire.
-    #[error("there is no room for another job: {0}")]
+    #[error("the job store is full: {0}")]
     Full(String),
     /// The key names a job with another request.
     #[error("this Idempotency-Key was used for another request, the one of job {0}")]
@@ -142,7 +142,7 @@ pub enum StoreError {
     #[error("{0}")]
     Unavailable(String),
     /// The disk or the file does not do as it should. Nothing is known to have changed.
-    #[error("the store of jobs fails: {0}")]
+    #[error("the job store is failing: {0}")]
     Broken(String),
 }
 

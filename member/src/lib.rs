@@ -172,7 +172,7 @@ pub fn run(config: &Config, roles: Roles, options: &RunOptions) -> Result<Shutdo
             who = signals.first() => return Err(MemberError::new(
                 FailureKind::Failed,
                 "this machine did not join the cluster",
-                format!("it was told to end ({who}) before there was an answer"),
+                format!("it was stopped ({who}) before a response arrived"),
                 "try again with the same token; it may have been used, then make a new one: lineside token create",
             )),
         };

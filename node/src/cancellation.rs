@@ -164,8 +164,8 @@ impl WatchedVersion {
         let ms = waited.as_millis();
         let again = job.place.come_again_in().as_millis();
         let text = format!(
-            "this node is full, and after {ms} ms in its queue the request was dropped for one of a higher priority, or of a \
-             caller with fewer; nothing was run"
+            "this node is full, and after {ms} ms in its queue the request was dropped for one of a higher \
+             priority, or from a caller with fewer queued; nothing was run"
         );
         let fault =
             Fault::new(FaultCode::Busy, text).retry_after_ms(u64::try_from(again).unwrap_or(u64::MAX).max(1));
@@ -224,13 +224,12 @@ fn in_vain(name: &ModelName, waiting: &WaitingRequest<QueuedRequest>, now: Insta
     let waited = now.saturating_duration_since(job.arrived).as_millis();
     if now < job.deadline {
         // The caller has time left, which another node may use better.
-        let text = format!(
-            "the request waited {waited} ms, which is as long as the queue of {name} lets one wait; nothing was run"
-        );
+        let text =
+            format!("the request waited {waited} ms, which is the queue timeout of {name}; nothing was run");
         return Fault::new(FaultCode::Busy, text)
             .retry_after_ms(u64::try_from(waited).unwrap_or(u64::MAX).max(1));
     }
-    let text = format!("the time ran out after {waited} ms in the queue; nothing was run");
+    let text = format!("the request timed out after {waited} ms in the queue; nothing was run");
     Fault::new(FaultCode::DeadlineExceeded, text)
 }
 

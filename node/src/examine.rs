@@ -155,7 +155,7 @@ pub enum ExamineError {
         error: io::Error,
     },
     /// The file is no ONNX Runtime that can be used.
-    #[error("{} is no usable ONNX Runtime: {reason}", path.display())]
+    #[error("{} is not a usable ONNX Runtime: {reason}", path.display())]
     Library {
         /// The file.
         path: PathBuf,

@@ -129,7 +129,7 @@ impl Future for InProcessCall {
         let answered = std::task::ready!(Pin::new(&mut self.answer).poll(cx));
         self.is_answered = true;
         Poll::Ready(answered.unwrap_or_else(|_| {
-            let text = "the call was dropped without an answer; see this member's log";
+            let text = "the call was dropped without a response; see this member's log";
             Err((Fault::new(FaultCode::Internal, text), None))
         }))
     }

@@ -390,7 +390,8 @@ fn take(verdicts: &mut Verdicts, finding: &Finding) {
 fn words(told: &WireIsolation) -> String {
     match &told.killed_by {
         Some(end) => format!(
-            "an input has ended its process ({end}): it runs in one of its own, which is started again each time"
+            "an input crashed its process ({end}): it runs in a process of its own, which is restarted each \
+             time"
         ),
         None => {
             let whose = if told.is_hearsay { "another" } else { "this" };

@@ -322,7 +322,7 @@ impl Loader {
         changes.missed(Instant::now());
         // Told once.
         if self.unreadable.as_ref() != Some(&reason) {
-            warn!(reason, "the model repository is gone: what is loaded serves on");
+            warn!(reason, "the model repository is gone: loaded models keep serving");
             self.parts.loaded_models.set_gone(Some(reason.clone()));
             self.unreadable = Some(reason);
         }
@@ -477,8 +477,9 @@ impl Loader {
         let loaded_models = &self.parts.loaded_models;
         match (serves, comes_again) {
             (true, _) => {
-                let note =
-                    format!("its changed files were not loaded: {reason}; what was loaded before serves on");
+                let note = format!(
+                    "its changed files were not loaded: {reason}; what was loaded before keeps serving"
+                );
                 loaded_models.note(id, Some(&note));
             }
             // The list says the rest.

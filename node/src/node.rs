@@ -82,7 +82,10 @@ pub struct NodeConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
     /// The file is no ONNX Runtime that can be used.
-    #[error("{} is no usable ONNX Runtime: {reason}; `lineside runtime install` gets one that is", path.display())]
+    #[error(
+        "{} is not a usable ONNX Runtime: {reason}; `lineside runtime install` gets one that is",
+        path.display()
+    )]
     Library {
         /// The file.
         path: PathBuf,
@@ -98,7 +101,7 @@ pub enum NodeError {
         error: io::Error,
     },
     /// The system gives no more threads.
-    #[error("the system gives no more threads: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(io::Error),
 }
 

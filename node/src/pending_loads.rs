@@ -162,7 +162,7 @@ fn tell_unwanted(call: Incoming) {
     } else {
         Fault::new(
             FaultCode::DeadlineExceeded,
-            "the time ran out while the model was being loaded; nothing was run",
+            "the request timed out while the model was being loaded; nothing was run",
         )
     };
     call.reply.fail(&Fault { executed: Executed::No, ..fault }, None);

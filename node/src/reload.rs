@@ -93,7 +93,7 @@ impl Changes {
                     _ => "set node.control = \"poll\", or see docs/guides/model-loading.md",
                 };
                 let every = POLL_INSTEAD;
-                warn!(%error, remedy, ?every, "the model repository cannot be watched: it is looked at instead");
+                warn!(%error, remedy, ?every, "the model repository cannot be watched: it is polled instead");
                 (self.watcher, self.notices) = (None, never());
                 self.pace = Pace::new(&ModelControl::Poll { every }, now);
             }
@@ -110,7 +110,7 @@ impl Changes {
         match alive {
             true => self.pace.noticed(now),
             false if self.watcher.is_some() => {
-                warn!("the watch on the model repository has ended: it is set anew");
+                warn!("the watch on the model repository has ended: it is set up again");
                 self.watch(now);
             }
             false => self.notices = never(),

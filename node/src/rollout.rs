@@ -182,7 +182,7 @@ impl Rollouts {
         let read = |file: &PathBuf| match disk::read(file, FILE_BYTES_MAX) {
             Ok(bytes) => bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()),
             Err(error) => {
-                warn!(file = %file.display(), %error, "it is not known which versions went back");
+                warn!(file = %file.display(), %error, "the list of rolled back versions cannot be read");
                 None
             }
         };
@@ -210,7 +210,8 @@ impl Rollouts {
         let Some(file) = &self.file else { return };
         let bytes = serde_json::to_vec(&known.rollouts).unwrap_or_default();
         if let Err(error) = disk::write_whole(file, &bytes, SECRET_MODE) {
-            warn!(file = %file.display(), %error, "the next start will not know which versions went back");
+            warn!(file = %file.display(), %error, "the list of rolled back versions cannot be saved for the \
+                next start");
         }
     }
 
@@ -348,7 +349,7 @@ impl Rollouts {
                 Verdict::Back(reason) => (RolloutState::Back, Some(reason.clone()), now_ms()),
             };
             match &reason {
-                Some(reason) => warn!(model = %name, %version, from = %running.from, reason, "went back"),
+                Some(reason) => warn!(model = %name, %version, from = %running.from, reason, "rolled back"),
                 None => info!(model = %name, %version, from = %running.from, "has proved itself"),
             }
             own.info = RolloutInfo { state, reason, at_ms, ..own.info.clone() };
@@ -422,8 +423,7 @@ impl Rollouts {
         // The newest is the one that a person looks at.
         let of_model = known.rollouts.iter_mut().filter(|own| own.name == *name && !own.is_untried());
         let newest = of_model.max_by_key(|own| own.version);
-        let own =
-            newest.ok_or_else(|| missing(format!("no version of {name} proves itself on this node")))?;
+        let own = newest.ok_or_else(|| missing(format!("{name} has no canary on this node")))?;
         let (state, reason) = match (order, own.info.state) {
             (RolloutOrder::Promote, _) => (RolloutState::Proved, None),
             (RolloutOrder::Abort, RolloutState::Running | RolloutState::Back) => {
@@ -432,8 +432,8 @@ impl Rollouts {
             (RolloutOrder::Abort, RolloutState::Proved) => {
                 let version = own.version;
                 return Err(missing(format!(
-                    "version {version} of {name} has taken over already; `lineside models rollback {name}` has the one \
-                     before serve again"
+                    "version {version} of {name} is already promoted; `lineside models rollback {name}` \
+                     restores the previous one"
                 )));
             }
         };
@@ -493,8 +493,8 @@ fn went_back(name: &ModelName, info: &RolloutInfo) -> String {
         Some(ABORTED) | None => ABORTED.to_owned(),
         Some(SUPERSEDED) => SUPERSEDED.to_owned(),
         Some(reason) => format!(
-            "version {} serves again, as this one was worse: {reason}. `lineside rollout promote {name}` has it take over all \
-             the same",
+            "rolled back to version {}, as this one was worse: {reason}. `lineside rollout promote {name}` \
+             promotes it anyway",
             info.from
         ),
     }

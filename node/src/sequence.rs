@@ -191,7 +191,7 @@ impl Sequences {
         match (id, &brought) {
             (Some(id), _) if id.len() > ID_BYTES_MAX => {
                 return Err(invalid(format!(
-                    "the sequence's name has {} bytes: at most {ID_BYTES_MAX} are taken",
+                    "the sequence's name has {} bytes: at most {ID_BYTES_MAX} are allowed",
                     id.len()
                 )));
             }
@@ -289,9 +289,11 @@ impl Sequences {
         let wait = self.idle_max.saturating_sub(longest).as_millis();
         let wait = u64::try_from(wait).unwrap_or(u64::MAX).max(1);
         let text = if kept.sequences.len() < self.max {
-            format!("the states of this node's sequences take the {STATES_BYTES_MAX} bytes that they may")
+            format!(
+                "the states of this node's sequences have reached their limit of {STATES_BYTES_MAX} bytes"
+            )
         } else {
-            format!("this node has the {} sequences that it may have (sequence.max)", self.max)
+            format!("this node has reached its limit of {} sequences (sequence.max)", self.max)
         };
         let text =
             format!("{text}; the next one that is idle is forgotten in {wait} ms, or end one with {END}");
@@ -303,8 +305,8 @@ impl Sequences {
         Fault::new(
             FaultCode::SequenceLost,
             format!(
-                "the state of the sequence {id:?} is not on this node: its node is gone, it was idle for more than \
-                 {:?}, the model was loaded anew, or it never began; begin it again with {START}",
+                "the state of the sequence {id:?} is not on this node: its node is gone, it was idle for \
+                 more than {:?}, the model was loaded again, or it never began; begin it again with {START}",
                 self.idle_max
             ),
         )
@@ -400,7 +402,7 @@ fn flag(params: &InferParams, name: &str) -> Result<Option<bool>, Fault> {
 
 fn still_runs(id: &str) -> Fault {
     let id = clipped(id, ID_CHARS_SHOWN);
-    Fault::new(FaultCode::Busy, format!("the request before of the sequence {id:?} still runs"))
+    Fault::new(FaultCode::Busy, format!("the previous request of the sequence {id:?} is still running"))
         .retry_after_ms(1)
 }
 

@@ -104,7 +104,7 @@ impl Drop for NodeThreads {
     /// Waits for the loader and the workers: ONNX Runtime must not be at work when the process takes it down.
     fn drop(&mut self) {
         if !self.0.within(END_WAIT_MAX) {
-            warn!("a model still runs while the node ends");
+            warn!("a model is still running while the node shuts down");
         }
     }
 }
@@ -307,7 +307,7 @@ impl NodeState {
         let CallTerms { caller, arrived, deadline, priority } = terms;
         let remaining = deadline.saturating_duration_since(now);
         if remaining.is_zero() {
-            let text = "the time ran out before the node could take the call; nothing was run";
+            let text = "the request timed out before the node could accept it; nothing was run";
             return Err(Fault::new(FaultCode::DeadlineExceeded, text));
         }
         let patience = queued_until(model, arrived).map(|late| late.saturating_duration_since(now));
@@ -497,7 +497,7 @@ fn busy(name: &ModelName, refusal: Refusal, place_request: PlaceRequest) -> Faul
             format!("the queue of {name} on this node is full; the wait would be about {wait} ms")
         }
         (Refusal::TooLate { wait }, Some(patience)) if patience < wait => format!(
-            "the wait on this node would be about {} ms, longer than the queue of {name} lets a request wait",
+            "the wait on this node would be about {} ms, longer than the queue timeout of {name}",
             wait.as_millis()
         ),
         (Refusal::TooLate { .. }, _) => format!(

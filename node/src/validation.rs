@@ -66,7 +66,9 @@ pub fn child(input: impl Read, mut output: impl Write) -> io::Result<()> {
     let finding = match carried.unwrap_or_else(|_| Err("its thread ended".to_owned())) {
         Ok(Ok(tried)) => ValidationReport::Good(tried),
         Ok(Err(reason)) => ValidationReport::Bad(clipped(&reason, MESSAGE_CHARS_MAX)),
-        Err(panic) => ValidationReport::Bad(format!("its trial failed: {panic}; please report this")),
+        Err(panic) => {
+            ValidationReport::Bad(format!("its validation run failed: {panic}; please report this"))
+        }
     };
     // A line of its own, whatever a library has written there without ending its own.
     output.write_all(b"\n")?;
@@ -77,7 +79,8 @@ pub fn child(input: impl Read, mut output: impl Write) -> io::Result<()> {
 
 fn carry_out(order: &ValidationRequest) -> Result<ValidationResult, String> {
     let (_, settings) = Source::read(&order.repository, &order.settings, schema())?;
-    limit(order, &settings).map_err(|error| format!("its trial cannot limit itself: {error}"))?;
+    limit(order, &settings)
+        .map_err(|error| format!("its validation run cannot set its resource limits: {error}"))?;
     if let Some(folder) = folder_of(&order.model) {
         return try_language_model(&folder, order, &settings);
     }
@@ -92,7 +95,7 @@ fn carry_out(order: &ValidationRequest) -> Result<ValidationResult, String> {
         ..Options::default()
     };
     let mut opened = engine.open(&order.model, &options).map_err(|error| error.to_string())?;
-    let session = opened.sessions.first_mut().ok_or("the engine gave no session")?;
+    let session = opened.sessions.first_mut().ok_or("the backend gave no session")?;
     // What takes all memory on a small input would do so on a real one.
     match warm_up(session.as_mut(), &settings.warmup) {
         Err(error) if speak_of_memory(&error.to_string()) => {

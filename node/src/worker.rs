@@ -130,7 +130,7 @@ impl Worker {
     /// Replaces a session that panicked: what it left behind is not to be trusted.
     fn renew(&mut self, panic: &str) -> Result<(), String> {
         let VersionId { name, version } = &self.post.id;
-        error!(model = %name, %version, panic, "the engine panicked");
+        error!(model = %name, %version, panic, "the backend panicked");
         let opened = guarded(|| (self.reopen)())?;
         let old = std::mem::replace(&mut self.session, opened.map_err(|error| error.to_string())?);
         self.post.slot.renew(self.session.stopper());

@@ -71,7 +71,7 @@ def test_each_file_has_its_result_beside_it_once(folders, press):
     with open(os.fsencode(sums) + b"/\xff\n.json" + RESULT.encode()) as odd:
         assert sum_of(odd.read()) == 42
     refused = json.loads((sums / f"report.pdf{RESULT}").read_text())
-    assert "no picture" in refused["error"], refused
+    assert "neither an image" in refused["error"], refused
     assert not (sums / f"late.json.part{RESULT}").exists()
     # 199 numbered ones, notepad, the odd name, slow, stuck.
     press.wait_until(lambda: press.stored() >= 203)

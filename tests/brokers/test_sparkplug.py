@@ -108,7 +108,7 @@ def test_a_scada_system_sees_a_member_live_and_die(mosquitto, tmp_path):
         host.write("DCMD/press/add", "Request", MetricDataType.String, '{"a":[20],"b":[22]}')
         press.wait_until(lambda: host.tags["add/sum"] == 42)
         host.write("DCMD/press/add", "Request", MetricDataType.String, "forty-two")
-        press.wait_until(lambda: "no JSON object" in (host.tags.get("add/error") or ""))
+        press.wait_until(lambda: "nor a JSON object" in (host.tags.get("add/error") or ""))
         assert host.tags["add/sum"] is None
 
         # More than there are numbers for messages.

@@ -151,9 +151,9 @@ def test_what_a_language_model_cannot_do_is_told(client):
     question = [{"role": "user", "content": "What comes?"}]
     cases: list[tuple[dict, str]] = [
         ({"max_tokens": 100_000}, "has room for"),
-        ({"messages": [{"role": "robot", "content": "x"}]}, "no role"),
+        ({"messages": [{"role": "robot", "content": "x"}]}, "not a message role"),
         ({"messages": [{"role": "tool", "content": "x"}]}, "talk calls no tools"),
-        ({"model": "embed"}, "no language model"),
+        ({"model": "embed"}, "not a language model"),
         ({"response_format": {"type": "json_schema", "json_schema": {"name": "x", "schema": {"type": "x"}}}}, "schema"),
         ({"tools": [TOOL], "tool_choice": "required"}, "calls no tools"),
     ]

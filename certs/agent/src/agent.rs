@@ -190,7 +190,7 @@ impl<H: Host> Agent<H> {
         if !somebody {
             if self.started.elapsed() >= START_GRACE {
                 self.waits = true;
-                self.not_renewed("no member with the authority's key is there");
+                self.not_renewed("no CA host is available");
             }
             return;
         }
@@ -282,8 +282,8 @@ impl<H: Host> Agent<H> {
                 // Either way, by the authority's time this member works with the others.
                 if self.identity().not_after() <= self.now() {
                     tracing::warn!(
-                        "this machine's clock says that a certificate is over which was just issued: certificates are judged \
-                         by the authority's time; set the clock"
+                        "a newly issued certificate has already expired by this machine's clock: the CA's \
+                         time is used instead; set the clock"
                     );
                     self.parts.credentials.clock().correct(now);
                 }
@@ -291,14 +291,15 @@ impl<H: Host> Agent<H> {
             Ok(ExpiredAnswer::Revoked(list)) => {
                 self.retry.answered(false, at);
                 if let Err(error) = self.judge_list(&list) {
-                    tracing::warn!(%error, "the authority says that this member was revoked, by a list that is not taken");
+                    tracing::warn!(%error, "the CA says that this member was revoked, but its trust list was \
+                                            rejected");
                 }
             }
             Err(NotRenewed { reason, retry_after, is_refused }) => {
                 self.retry.failed(retry_after, at, &mut self.rng);
                 if was_over && is_refused && !std::mem::replace(&mut self.is_refused, true) {
                     self.parts.host.tried(false);
-                    tracing::error!(reason, "the certificate has ended, and the authority does not renew it");
+                    tracing::error!(reason, "the certificate has expired, and the CA does not renew it");
                 } else if was_over {
                     self.parts.host.tried(false);
                     self.tell_not_renewed(&reason);
@@ -324,7 +325,7 @@ impl<H: Host> Agent<H> {
         let is_news = self.lists.answered(node, worth, Instant::now());
         match worth {
             Worth::Bad if is_news => {
-                tracing::warn!(%node, reason, "this member told a trust list that is not taken");
+                tracing::warn!(%node, reason, "this member sent a trust list that was rejected");
             }
             Worth::Bad | Worth::Nothing => tracing::debug!(%node, reason, "no trust list from this member"),
             Worth::Taken => {}
@@ -364,9 +365,7 @@ impl<H: Host> Agent<H> {
                 if trust.lacks_revocations()
                     && let Some(before) = identity.trust().signed()
                 {
-                    tracing::warn!(
-                        "the authority on this machine knows less than the cluster and is told what it missed"
-                    );
+                    tracing::warn!("the CA on this machine is behind the cluster and is being updated");
                     self.merge(before);
                 }
                 self.adopt(&trust);
@@ -374,7 +373,7 @@ impl<H: Host> Agent<H> {
             Err(TrustError::SameNumber(_)) => {}
             Err(error) => {
                 // The cluster is ahead of the authority here: a copy of its directory that was kept for a while.
-                tracing::warn!(%error, "the authority on this machine lags behind the cluster and is told what it missed");
+                tracing::warn!(%error, "the CA on this machine lags behind the cluster and is being updated");
                 if let Some(newer) = identity.trust().signed() {
                     self.merge(newer);
                 }
@@ -404,7 +403,7 @@ impl<H: Host> Agent<H> {
         let before = self.identity();
         let now = self.now();
         if renewed.expires_in(now).is_none() && before.expires_in(now).is_some() {
-            return self.not_renewed("the new certificate is over already: is the authority's clock right?");
+            return self.not_renewed("the new certificate has already expired: check the CA host's clock");
         }
         let list = renewed.trust().signed().cloned();
         self.parts.credentials.change(|present| successor(present, renewed, now));
@@ -435,12 +434,9 @@ impl<H: Host> Agent<H> {
         if std::mem::replace(&mut self.told, true) {
             tracing::debug!(reason, "the certificate was not renewed");
         } else if self.identity().not_after() <= self.now() {
-            tracing::warn!(reason, "the certificate was not renewed after its end; this is tried again");
+            tracing::warn!(reason, "the expired certificate was not renewed; retrying");
         } else {
-            tracing::warn!(
-                reason,
-                "the certificate was not renewed; it is still good, and this is tried again"
-            );
+            tracing::warn!(reason, "the certificate was not renewed, but is still valid; retrying");
         }
     }
 

@@ -30,7 +30,7 @@ const PAUSE_SPREAD: f64 = 1.0;
 pub(crate) async fn fetch(mesh: &Mesh, from: Destination) -> Result<SignedTrust, String> {
     let call = Outbound::new(method::TRUST_GET, Empty {});
     let answer = timeout(LIST_WITHIN, mesh.call(from, call)).await;
-    let reply = answer.map_err(|_| format!("no answer within {LIST_WITHIN:?}"))?;
+    let reply = answer.map_err(|_| format!("no response within {LIST_WITHIN:?}"))?;
     let reply = reply.map_err(|error| error.to_string())?;
     decode_part(&reply.result).map_err(|fault| fault.message)
 }
@@ -76,9 +76,7 @@ impl Holders<'_> {
         let mut reasons = Vec::new();
         if let Some(here) = here {
             let answer = timeout(RENEW_WITHIN, here).await.map_or_else(
-                |_| {
-                    Err(format!("the authority here: no answer within {RENEW_WITHIN:?}; does its disk work?"))
-                },
+                |_| Err(format!("the local CA: no response within {RENEW_WITHIN:?}; check its disk")),
                 |answer| answer.map_err(|fault| fault.to_string()),
             );
             match answer.and_then(&use_it) {
@@ -88,8 +86,8 @@ impl Holders<'_> {
         }
         for holder in self.holders {
             let answer = timeout(RENEW_WITHIN, self.ask_one(*holder, params)).await;
-            let answer =
-                answer.unwrap_or_else(|_| Err(format!("{}: no answer within {RENEW_WITHIN:?}", holder.node)));
+            let answer = answer
+                .unwrap_or_else(|_| Err(format!("{}: no response within {RENEW_WITHIN:?}", holder.node)));
             match answer.and_then(&use_it) {
                 Ok(issued) => return Ok(issued),
                 Err(reason) => reasons.push(reason),

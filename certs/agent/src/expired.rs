@@ -213,7 +213,7 @@ pub async fn renew_expired(
         return Ok(answer);
     }
     if reasons.is_empty() {
-        reasons.push("no member with the authority's key was reached".to_owned());
+        reasons.push("no CA host was reached".to_owned());
     }
     Err(NotRenewed { reason: reasons.join("; "), retry_after, is_refused })
 }

@@ -12,12 +12,12 @@ pub(crate) fn alarm(alarm: Alarm, left: Duration) {
     match alarm {
         Alarm::Warn => tracing::warn!(
             left_s,
-            "three quarters of this member's certificate are over and it was not renewed: see that a member with the \
-             authority's key runs and is reached"
+            "three quarters of this member's certificate lifetime have passed and it was not renewed: check \
+             that a CA host is running and reachable"
         ),
         Alarm::Error => tracing::error!(
             left_s,
-            "this member's certificate ends soon, and then nobody talks to it: start a member with the authority's key"
+            "this member's certificate expires soon, and other members will then reject it: start a CA host"
         ),
         Alarm::Expired => tracing::error!(
             "this member's certificate has ended, and the others refuse it: it asks for a new one until a member with the \
@@ -38,7 +38,7 @@ pub(crate) fn renewed(identity: &Identity, good_for: Duration, was_over: bool) {
             serial,
             generation,
             good_for_s,
-            "the certificate had ended, and the authority gave a new one for it: this member is back"
+            "the CA renewed the expired certificate: this member is back"
         );
     } else {
         tracing::info!(serial, generation, good_for_s, "the certificate was renewed");
@@ -51,8 +51,8 @@ pub(crate) fn trust(identity: &Identity) {
     tracing::info!(number = trust.stamp().number, issuing = trust.issuing(), "a new trust list is in force");
     if trust.judge(identity.holder()) == Verdict::Revoked {
         tracing::error!(
-            "this member was revoked: the others refuse it; to let the machine back in, move its identity directory away \
-             and join anew with a token"
+            "this member was revoked: the others reject it; to let the machine back in, move its identity \
+             directory away and join again with a token"
         );
     }
 }
@@ -64,8 +64,8 @@ pub(crate) fn written(told: WriteNews, error: &str) {
         WriteNews::Failed(again_in) => tracing::warn!(
             error,
             ?again_in,
-            "what a restart begins with (certificate, trust list, time) could not be written: what is new is used all the \
-             same, and written later"
+            "the certificate, trust list or time could not be saved: the new values are in use, and saving \
+             is retried"
         ),
         WriteNews::Mended => tracing::info!("what could not be written before is on the disk now"),
     }

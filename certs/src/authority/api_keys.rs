@@ -90,7 +90,7 @@ fn check(order: &ApiKeyOrder) -> Result<(), AuthorityError> {
     for (what, patterns) in [("models", &order.models), ("methods", &order.methods)] {
         if patterns.is_empty() || patterns.len() > API_KEY_PATTERNS_MAX {
             return refused(format!(
-                "it names {} {what}, and can name 1 to {API_KEY_PATTERNS_MAX}",
+                "got {} {what}, but a key needs 1 to {API_KEY_PATTERNS_MAX}",
                 patterns.len()
             ));
         }
@@ -101,9 +101,7 @@ fn check(order: &ApiKeyOrder) -> Result<(), AuthorityError> {
     };
     if let Some(wrong) = order.models.iter().find(|pattern| !usable(pattern)) {
         let wrong: String = wrong.chars().take(160).collect();
-        return refused(format!(
-            "{wrong:?} is neither a model's name nor a pattern of them, such as defect*"
-        ));
+        return refused(format!("{wrong:?} is neither a model name nor a pattern such as defect*"));
     }
     let none = |pattern: &&String| {
         !usable(pattern) || !API_KEY_METHODS.iter().any(|method| allows_method(pattern, method))
@@ -117,10 +115,10 @@ fn check(order: &ApiKeyOrder) -> Result<(), AuthorityError> {
     }
     if order.lifetime.is_some_and(|time| time < Duration::from_secs(1) || time > API_KEY_LIFETIME_MAX) {
         let days = API_KEY_LIFETIME_MAX.as_secs() / 86_400;
-        return refused(format!("its time is 1 s to {days} days, or none at all"));
+        return refused(format!("its lifetime must be 1 s to {days} days, or unlimited"));
     }
     match (order.rate, order.burst) {
-        (Some(0), _) | (_, Some(0)) => refused("a rate or burst of 0 would refuse everything".to_owned()),
+        (Some(0), _) | (_, Some(0)) => refused("a rate or burst of 0 would reject everything".to_owned()),
         (None, Some(_)) => refused("a burst without a rate: name both, or the rate alone".to_owned()),
         _ => Ok(()),
     }

@@ -198,7 +198,7 @@ impl Draft<'_> {
             Merged::Adopted | Merged::Nothing => {}
         }
         self.changed = true;
-        let reason = Some(format!("another holder of the key published the trust list {number}"));
+        let reason = Some(format!("another CA host published the trust list {number}"));
         self.lines.push(Line {
             reason,
             trust: Some(self.registry.trust.number),
@@ -222,7 +222,7 @@ impl Draft<'_> {
     fn note_revoked(&mut self, tokens: &[TokenId]) {
         let lines = tokens.iter().map(|id| Line {
             token: Some(id.to_string()),
-            reason: Some("its authority is no longer trusted".to_owned()),
+            reason: Some("its CA is no longer trusted".to_owned()),
             ..Line::new(Event::TokenRevoked)
         });
         self.lines.extend(lines);

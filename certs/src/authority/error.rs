@@ -15,15 +15,19 @@ use crate::{TrustError, disk::Unsafe, passphrase::CHARACTERS_MIN, x509::readable
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
     /// There is one already.
-    #[error("{} already holds a cluster's authority; it is never replaced (move it away to begin anew)", .0.display())]
+    #[error(
+        "{} already holds a cluster's CA; it is never replaced (move it away to start over)",
+        .0.display()
+    )]
     Exists(PathBuf),
     /// There is none.
     #[error("{} holds no authority: run this on a machine with the authority's key, or name its data directory", .0.display())]
     Missing(PathBuf),
     /// A part of it is not there.
     #[error(
-        "{} is missing: an authority is registry.json with the ca-g<N>.pem and ca-g<N>.key that it names; restore all of \
-         them from one backup (if making the cluster was cut off just now, remove the directory and begin anew)",
+        "{} is missing: a CA is registry.json with the ca-g<N>.pem and ca-g<N>.key that it names; restore \
+         all of them from one backup (if creating the cluster was just interrupted, remove the directory and \
+         start over)",
         .0.display()
     )]
     Incomplete(PathBuf),
@@ -55,7 +59,7 @@ pub enum AuthorityError {
     )]
     Newer(PathBuf),
     /// Another process holds the authority for longer than any change takes.
-    #[error("{} is held by another process: end it, or try again", .0.display())]
+    #[error("{} is locked by another process: stop it, or try again", .0.display())]
     Busy(PathBuf),
     /// The key is encrypted, and no passphrase was given.
     #[error("{} is encrypted: its passphrase is needed", .0.display())]
@@ -67,12 +71,13 @@ pub enum AuthorityError {
     #[error("a passphrase has at least {CHARACTERS_MIN} characters")]
     WeakPassphrase,
     /// The authority's own time is over.
-    #[error("the authority ended on {}: nobody would trust what it signs; make a new cluster, or set this machine's clock", readable(*.0))]
+    #[error("the CA expired on {}: nobody would trust what it signs; create a new cluster, or set this \
+             machine's clock", readable(*.0))]
     Expired(SystemTime),
     /// A newer generation signs for the cluster, and its key is not here.
     #[error(
-        "the key of generation {issuing}, which signs for the cluster, is not here: this is a copy from before a \
-         rotation; do it where the rotation was done, or copy the whole directory from there"
+        "the signing key of generation {issuing} is not here: this CA is a copy from before a rotation; run \
+         the command where the CA was rotated, or copy the whole directory from there"
     )]
     LeftBehind {
         /// The generation that signs.
@@ -86,39 +91,41 @@ pub enum AuthorityError {
     Request(String),
     /// The node was revoked, and its id with it.
     #[error(
-        "the node {0} was revoked, and never gets a certificate again: let the machine join anew, under a new id"
+        "the node {0} was revoked, and never gets a certificate again: let the machine join again, under a \
+         new id"
     )]
     RevokedNode(NodeId),
     /// A token for a role that takes more than a token.
-    #[error(
-        "no token makes a machine {0}: use `lineside certs admin` on the machine with the authority's key"
-    )]
+    #[error("a token cannot grant the role {0}: use `lineside certs admin` on the CA host")]
     TokenRole(Role),
     /// A token that would be good for too long, or not at all.
-    #[error("a token is good for 1 s to {} h, not for {} s", TOKEN_LIFETIME_MAX.as_secs() / 3600, .0.as_secs())]
+    #[error(
+        "a token is valid for 1 s to {} h, not for {} s",
+        TOKEN_LIFETIME_MAX.as_secs() / 3600, .0.as_secs()
+    )]
     TokenLifetime(Duration),
     /// Too many tokens can be used.
     #[error("{OPEN_TOKENS_MAX} tokens are open: revoke some, or wait until they expire")]
     TooManyTokens,
     /// Too many API keys.
     #[error(
-        "there is no room for another API key: there can be {API_KEYS_MAX}, and {} KiB of them; revoke some that nobody \
-         uses (`lineside keys list`)",
+        "too many API keys: the limit is {API_KEYS_MAX} keys and {} KiB; revoke unused ones (`lineside keys \
+         list`)",
         API_KEYS_BYTES_MAX >> 10
     )]
     TooManyKeys,
     /// An API key that could do nothing, or is told wrongly what it may.
-    #[error("an API key cannot have this: {0}")]
+    #[error("invalid API key options: {0}")]
     ApiKey(String),
     /// Too much is revoked.
     #[error(
-        "{REVOKED_MAX} certificates and nodes are revoked, and a list has no room for more: rotate the authority \
-         (`lineside certs rotate-ca`), which forgets the old one's certificates"
+        "{REVOKED_MAX} certificates and nodes are revoked, and the trust list is full: rotate the CA \
+         (`lineside certs rotate-ca`), which drops the old CA's certificates"
     )]
     TooManyRevocations,
     /// A text that is no serial number.
     #[error(
-        "{0:?} is no serial number: give its hexadecimal digits, at most 40, as `lineside certs show` does"
+        "{0:?} is not a serial number: give its hexadecimal digits, at most 40, as `lineside certs show` does"
     )]
     Serial(String),
     /// A rotation runs.
@@ -183,26 +190,27 @@ pub enum RenewRefusal {
     Revoked,
     /// Another certificate of the node was revoked after this one was issued: whoever had that one may have got this one.
     #[error(
-        "a certificate of this node was revoked after this one was issued, so this one is not renewed: have a new one \
-         signed (`lineside certs request`, `certs sign --node`, `certs install`), or join anew with a token"
+        "a certificate of this node was revoked after this one was issued, so this one is not renewed: have \
+         a new one signed (`lineside certs request`, `certs sign --node`, `certs install`), or join again \
+         with a token"
     )]
     InDoubt,
     /// The node asks for more certificates than it can use.
-    #[error("this node got as many certificates within {} s as there are for that time: ask again later", within.as_secs())]
+    #[error("this node has reached its limit of certificates per {} s: try again later", within.as_secs())]
     TooOften {
         /// The time within which so many are allowed.
         within: Duration,
     },
     /// A certificate that is over and was not issued here, or is forgotten; or the proof does not fit it.
     #[error(
-        "the certificate is not known here, or the proof does not fit it: ask the member with the authority's key that \
-         issued it, or join anew with a token"
+        "the certificate is unknown here, or the proof does not match it: ask the CA host that issued it, or \
+         join again with a token"
     )]
     Unknown,
     /// It has been over for longer than this authority renews any.
     #[error(
-        "the certificate ended more than {} h ago, and is not renewed any more (certs.renew_expired_within): join anew \
-         with a token",
+        "the certificate expired more than {} h ago, and can no longer be renewed \
+         (certs.renew_expired_within): join again with a token",
         within.as_secs() / 3600
     )]
     TooLate {

@@ -159,7 +159,7 @@ impl Files {
                 Err(AuthorityError::Incomplete(path.to_owned()))
             }
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(AuthorityError::damaged(path, "it is no text"))
+                Err(AuthorityError::damaged(path, "it is not UTF-8 text"))
             }
             Err(source) => Err(AuthorityError::File { path: path.to_owned(), source }),
         }

@@ -162,7 +162,7 @@ fn load_authority(
     let facts = Facts::of(&certificate).map_err(|error| AuthorityError::damaged(&path, error))?;
     let cluster = facts.only_uri().ok().and_then(parse_cluster_uri);
     if !facts.is_authority || cluster != Some(registry.cluster) {
-        return Err(AuthorityError::damaged(&path, "it is not the certificate of this cluster's authority"));
+        return Err(AuthorityError::damaged(&path, "it is not the certificate of this cluster's CA"));
     }
     let fingerprint = facts.spki_sha256;
     if fingerprint != generation.fingerprint {

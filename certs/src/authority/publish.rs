@@ -156,9 +156,7 @@ pub(super) fn read(
     }
     let stamp = trust.stamp();
     if stamp.number > NUMBER_MAX {
-        return Err(
-            TrustError::Damaged(format!("its number {} cannot be counted on from", stamp.number)).into()
-        );
+        return Err(TrustError::Damaged(format!("its number {} cannot be incremented", stamp.number)).into());
     }
     let list: TrustList = rmp_serde::from_slice(&signed.document)
         .map_err(|error| AuthorityError::Trust(TrustError::Damaged(error.to_string())))?;

@@ -191,7 +191,7 @@ impl Registry {
         let in_order = registry.generations.is_sorted_by(|older, newer| older.number < newer.number);
         match (registry.generations.len(), in_order, registry.trust.number) {
             (1..=lineside_wire::AUTHORITIES_MAX, true, 1..) => Ok(registry),
-            _ => Err("its generations or its trust list are not what they can be".to_owned()),
+            _ => Err("its generations or its trust list are invalid".to_owned()),
         }
     }
 

@@ -115,7 +115,7 @@ fn a_cluster_whose_making_was_cut_off_is_there_or_says_what_to_do() {
             Ok(_) => {}
             Err(error) => {
                 let text = error.to_string();
-                assert!(text.contains("remove the authority and start again"), "{writes} {step:?}: {text}");
+                assert!(text.contains("remove the CA and start again"), "{writes} {step:?}: {text}");
                 std::fs::remove_dir_all(data.path().join("ca")).unwrap();
                 make().unwrap();
             }

@@ -81,7 +81,7 @@ impl Authority {
     pub(super) fn look(&self) -> Result<Registry, AuthorityError> {
         let registry = self.registry()?;
         if let Err(error) = self.held_for(&registry) {
-            tracing::warn!(%error, "a key of the authority cannot be loaded");
+            tracing::warn!(%error, "a key of the CA cannot be loaded");
         }
         Ok(registry)
     }

@@ -177,7 +177,7 @@ impl Draft<'_> {
         let (names, left_out): (Vec<_>, Vec<_>) = names.into_iter().partition(may);
         if names.is_empty() {
             Err(RenewRefusal::Request(
-                "the authority's certificate allows none of its names: it is older than HTTPS; replace it \
+                "the CA certificate allows none of its names, because it predates HTTPS support: rotate it \
                  (`lineside certs rotate-ca`), or use IP addresses"
                     .to_owned(),
             ))
@@ -192,8 +192,8 @@ fn told(node: NodeId, shared: &[(WebName, NodeId)]) -> Option<String> {
     for (name, holder) in shared {
         tracing::warn!(
             %name, %node, %holder,
-            "two members have a certificate for HTTPS under one name: right where both serve it, else one of them may \
-             stand in for the other"
+            "two members have an HTTPS certificate for the same name: unless both should serve it, one can \
+             impersonate the other"
         );
     }
     let each = |(name, holder): &(WebName, NodeId)| format!("{name} is in a certificate of {holder}, too");

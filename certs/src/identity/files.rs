@@ -177,8 +177,7 @@ impl Lock {
                     waited += LOCK_POLL;
                 }
                 Err(TryLockError::WouldBlock) => {
-                    let why =
-                        "another process has been changing this identity for a while: end it, or try again";
+                    let why = "another process has locked this identity: stop it, or try again";
                     return Err(file(directory)(io::Error::new(io::ErrorKind::TimedOut, why)));
                 }
             }
@@ -197,7 +196,8 @@ pub(super) fn settle(directory: &Path) -> Result<(), IdentityError> {
     let _lock = Lock::exclusive(directory)?;
     // Whoever had the lock was perhaps the one that wrote it.
     if let Err(error) = settle_locked(directory) {
-        tracing::warn!(directory = %directory.display(), %error, "a renewal that was cut off cannot be cleared up");
+        tracing::warn!(directory = %directory.display(), %error, "an interrupted renewal cannot be cleaned \
+            up");
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ pub enum PassphraseFileError {
     #[error("it is longer than {BYTES_MAX} bytes")]
     TooLong,
     /// It is not UTF-8.
-    #[error("it is no text")]
+    #[error("it is not UTF-8 text")]
     NoText,
     /// Nothing is in it.
     #[error("it is empty")]
@@ -77,7 +77,7 @@ mod tests {
     fn what_cannot_be_a_passphrase_is_refused_with_the_reason() {
         let refused = |text: &[u8], mode| read(text, mode).unwrap_err().to_string();
         assert!(refused(&[b'x'; BYTES_MAX + 1], 0o600).contains("longer"));
-        assert!(refused(&[0xff, 0xfe], 0o600).contains("no text"));
+        assert!(refused(&[0xff, 0xfe], 0o600).contains("not UTF-8"));
         assert!(refused(b"\r\n", 0o600).contains("empty"));
         assert!(refused(b"four plain short words", 0o640).contains("chmod 600"));
         let missing = read_passphrase(Path::new("/no/such/file")).unwrap_err();

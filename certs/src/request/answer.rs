@@ -30,21 +30,23 @@ const REQUEST_BYTES_MAX: usize = 16 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnrolError {
     /// The file is damaged, or not what it should be.
-    #[error("the file is damaged or another one ({0}): have it written and brought again")]
+    #[error("the file is damaged or of the wrong kind ({0}): create and copy it again")]
     File(String),
     /// There is none.
-    #[error("the answer holds no certificate: have it made again")]
+    #[error("no certificate in this file: run `lineside certs sign` again")]
     NoCertificate,
     /// More than a chain has.
-    #[error("the answer holds {0} certificates, at most {CHAIN_MAX} are read: have it made again")]
+    #[error(
+        "the file holds {0} certificates, at most {CHAIN_MAX} are allowed: run `lineside certs sign` again"
+    )]
     TooManyCertificates(usize),
     /// The certificate cannot be read, or names no member.
-    #[error("{0}: have the answer made again")]
+    #[error("{0}: run `lineside certs sign` again")]
     Certificate(#[from] PeerIdentityError),
     /// It answers another request.
     #[error(
-        "the certificate is for another key: an answer belongs to one request, on one machine; bring the one for this \
-         request, or make a new request (`lineside certs request`)"
+        "the certificate is for another key: it belongs to one request, on one machine; install the one for \
+         this request, or make a new request (`lineside certs request`)"
     )]
     OtherKey,
     /// The trust list that came with it cannot be used.
@@ -52,14 +54,12 @@ pub enum EnrolError {
     Trust(#[from] TrustError),
     /// The token names another authority.
     #[error(
-        "the answer comes from another authority than the one that the token names: nothing was stored; is the address \
-         in the token that of another cluster's machine?"
+        "the response comes from another CA than the token names: nothing was stored; does the address in \
+         the token belong to another cluster?"
     )]
     OtherAuthority,
     /// Nobody in its trust list signed it.
-    #[error(
-        "no authority of the cluster signed the certificate in the answer: it was changed on its way; have it made again"
-    )]
+    #[error("no CA of the cluster signed this certificate: it was changed in transit; have it signed again")]
     NotSigned,
     /// It is for another member than the one that asked.
     #[error("the renewed certificate is another member's ({found}, not {own}): the present one is kept")]
@@ -71,7 +71,7 @@ pub enum EnrolError {
     },
     /// It does not last as long as the one that is here.
     #[error(
-        "the renewed certificate ends before the present one, which is kept: is the authority's clock right?"
+        "the renewed certificate expires before the current one, which is kept: check the CA host's clock"
     )]
     EndsEarlier,
 }

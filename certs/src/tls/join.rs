@@ -100,7 +100,7 @@ struct AuthorityVerifier {
 
 /// The authority of the token is not in the chain.
 #[derive(Debug, thiserror::Error)]
-#[error("the authority with the SHA-256 {0} is not among the certificates that were presented")]
+#[error("the CA with the SHA-256 {0} is not among the certificates that were presented")]
 struct NotPresented(String);
 
 impl ServerCertVerifier for AuthorityVerifier {

@@ -14,21 +14,21 @@ pub(super) fn canonical(text: &str) -> Result<String, &'static str> {
     if let Some(rest) = text.strip_prefix('[') {
         let (host, rest) = rest.split_once(']').ok_or("the ']' is missing")?;
         if host.contains('%') {
-            return Err("an address with an interface is another machine's on every machine");
+            return Err("an address with an interface (zone) is only valid on one machine");
         }
-        let host: Ipv6Addr = host.parse().map_err(|_| "between [ and ] belongs an IPv6 address")?;
+        let host: Ipv6Addr = host.parse().map_err(|_| "expected an IPv6 address between [ and ]")?;
         if host.is_unspecified() {
             return Err(UNSPECIFIED);
         }
         return match rest {
             "" => Ok(format!("[{host}]:{TOKEN_PORT}")),
             rest => {
-                Ok(format!("[{host}]:{}", port(rest.strip_prefix(':').ok_or("behind ] belongs :PORT")?)?))
+                Ok(format!("[{host}]:{}", port(rest.strip_prefix(':').ok_or("expected :PORT after ]")?)?))
             }
         };
     }
     let (host, port) = match text.split_once(':') {
-        Some((_, rest)) if rest.contains(':') => return Err("an IPv6 address stands between [ and ]"),
+        Some((_, rest)) if rest.contains(':') => return Err("an IPv6 address must be enclosed in [ and ]"),
         Some((host, rest)) => (host, port(rest)?),
         None => (text, TOKEN_PORT),
     };

@@ -92,17 +92,17 @@ fn what_is_wrong_with_a_token_is_said_and_what_to_do() {
             },
         ),
         // The last character of each part has bits that mean nothing and have to be zero.
-        (parts(&"A".repeat(42), &id, &secret), damaged("the authority's fingerprint")),
-        (parts(&format!("{}B", "A".repeat(42)), &id, &secret), damaged("the authority's fingerprint")),
+        (parts(&"A".repeat(42), &id, &secret), damaged("the CA's fingerprint")),
+        (parts(&format!("{}B", "A".repeat(42)), &id, &secret), damaged("the CA's fingerprint")),
         (parts(&authority, &format!("{}B", "A".repeat(10)), &secret), damaged("the id")),
         (parts(&authority, &id, &format!("{}B", "A".repeat(21))), damaged("the secret")),
-        (parts(&format!("{authority}="), &id, &secret), damaged("the authority's fingerprint")),
+        (parts(&format!("{authority}="), &id, &secret), damaged("the CA's fingerprint")),
         (parts(&authority, &format!("{id}="), &secret), damaged("the id")),
         (parts(&authority, &id, &format!("{secret}==")), damaged("the secret")),
-        (parts(&authority.replacen('A', "+", 1), &id, &secret), damaged("the authority's fingerprint")),
+        (parts(&authority.replacen('A', "+", 1), &id, &secret), damaged("the CA's fingerprint")),
         (parts(&authority, &id.replacen('A', "/", 1), &secret), damaged("the id")),
         (parts(&authority, "", &secret), damaged("the id")),
-        (parts(&secret, &id, &authority), damaged("the authority's fingerprint")),
+        (parts(&secret, &id, &authority), damaged("the CA's fingerprint")),
         ("x".repeat(TOKEN_BYTES_MAX + 1), InvalidToken::TooLong),
     ];
     for (text, expected) in cases {

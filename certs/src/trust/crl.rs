@@ -33,7 +33,7 @@ pub(super) fn read(der: &[u8], authority: &CertificateDer<'_>) -> Result<Crl, St
     webpki::BorrowedCertRevocationList::from_der(der).map_err(|error| error.to_string())?;
     let (_, authority) = X509Certificate::from_der(authority).map_err(|error| error.to_string())?;
     if crl.issuer().as_raw() != authority.subject().as_raw() {
-        return Err("it is another authority's".to_owned());
+        return Err("it belongs to another CA".to_owned());
     }
     let number = crl.crl_number().ok_or("it has no number")?;
     let number = u64::try_from(number).map_err(|_| format!("the number {number} is too large"))?;

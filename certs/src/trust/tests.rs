@@ -321,7 +321,7 @@ fn a_revocation_list_has_to_be_its_authoritys_own() {
     let with = |crl: Vec<u8>| TrustedAuthority { crl: ByteBuf::from(crl), ..ca.entry(1, &[]) };
     let own = |crl| Trust::own(&sign(&list(1, vec![with(crl)]), &[&ca]));
     assert!(damage(own(stranger.crl(1, &[]))).contains("not signed"));
-    assert!(damage(own(next.crl(1, &[]))).contains("another authority"));
+    assert!(damage(own(next.crl(1, &[]))).contains("another CA"));
     assert!(damage(own(Vec::new())).contains("revocation list of g1"));
     assert!(damage(own([ca.crl(1, &[]), vec![0]].concat())).contains("1 bytes follow"));
     let mut longest = ca.crl(1, &[]);
@@ -334,9 +334,9 @@ fn what_a_list_must_not_hold_is_named() {
     let (old, new, third) = (TestCa::new(1), TestCa::new(2), TestCa::new(3));
     let of = |list: &TrustList| damage(Trust::own(&sign(list, &[&old])));
     let one = list(1, vec![old.entry(1, &[])]);
-    assert!(of(&list(1, Vec::new())).contains("0 authorities"));
+    assert!(of(&list(1, Vec::new())).contains("0 CAs"));
     let three = vec![old.entry(1, &[]), new.entry(1, &[]), third.entry(1, &[])];
-    assert!(of(&list(1, three)).contains("3 authorities"));
+    assert!(of(&list(1, three)).contains("3 CAs"));
     assert!(of(&list(1, vec![new.entry(1, &[]), old.entry(1, &[])])).contains("order"));
     assert!(of(&list(1, vec![old.entry(1, &[]), old.entry(1, &[])])).contains("order"));
     assert!(of(&TrustList { issuing: 2, ..one.clone() }).contains("g2"));
@@ -345,7 +345,7 @@ fn what_a_list_must_not_hold_is_named() {
     let misnamed = TrustedAuthority { generation: 4, ..old.entry(1, &[]) };
     assert!(of(&list(1, vec![misnamed])).contains("g4"));
     let no_authority = TestCa::of(CLUSTER, 1, false);
-    assert!(of(&list(1, vec![no_authority.entry(1, &[])])).contains("not a cluster's authority"));
+    assert!(of(&list(1, vec![no_authority.entry(1, &[])])).contains("not a cluster's CA"));
     let full: Vec<u8> = vec![7; REVOKED_MAX + 1];
     assert!(of(&list(1, vec![old.entry(1, &full)])).contains("more than 4096"));
 }

@@ -56,7 +56,7 @@ fn beyond_the_limit_and_where_there_is_none_it_joins_anew() {
         let press = machine(&ca, Role::Node, "press");
         ca.pass(off);
         let refused = ask(&ca, &press).err().unwrap();
-        assert!(refused.to_string().contains("join anew"), "{refused}");
+        assert!(refused.to_string().contains("join again"), "{refused}");
     }
 }
 

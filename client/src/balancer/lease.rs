@@ -121,7 +121,7 @@ pub(super) fn no_lease(entries: &[Entry], wanted: Wanted<'_>) -> NoLease {
         match candidate.fit(wanted) {
             Fit::Unknown => {}
             Fit::OtherVersion => nothing = NoLease::UnknownVersion,
-            Fit::NoSchemas => reasons.push(format!("{name} is of a release that keeps no text to a schema")),
+            Fit::NoSchemas => reasons.push(format!("{name} runs a release without structured output")),
             Fit::Ready | Fit::OnDemand | Fit::NotNow(_) if !candidate.standing.is_present() => {
                 reasons.push(format!("{name} is {}", candidate.standing));
             }

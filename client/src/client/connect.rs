@@ -66,7 +66,7 @@ pub enum ConnectError {
         tries: Vec<DialError>,
     },
     /// A member greeted us but did not tell the others.
-    #[error("{address} did not tell its members: {error}")]
+    #[error("{address} did not list its members: {error}")]
     Members {
         /// The address that was asked.
         address: SocketAddr,
@@ -339,7 +339,7 @@ mod tests {
         let cluster = ClusterId::from_bytes([7; 16]);
         let error = ConnectError::NoMember { cluster, tries: vec![silent, refused(7), refused(8)] };
         let text = error.to_string();
-        assert_eq!(text.matches("refused your certificate").count(), 1, "{text}");
+        assert_eq!(text.matches("rejected your certificate").count(), 1, "{text}");
         assert_eq!(text.matches("was revoked").count(), 1, "{text}");
         let place = |what: &str| text.find(what).unwrap_or_else(|| panic!("{what}: {text}"));
         assert!(place("10.0.0.7") < place("10.0.0.8") && place("10.0.0.8") < place("10.0.0.9"), "{text}");

@@ -37,10 +37,10 @@ pub(super) async fn make_valid(
         }
     };
     let renewed = Arc::new(Identity::of(&issued)?);
-    info!(name = renewed.name(), "the certificate had ended, and the authority gave a new one for it");
+    info!(name = renewed.name(), "the CA renewed the expired certificate");
     credentials.replace(Arc::clone(&renewed));
     if renewed.expires_in(clock.now()).is_none() {
-        warn!("this machine's clock says that a certificate is over which was just issued: set the clock");
+        warn!("a newly issued certificate has already expired by this machine's clock: set the clock");
         clock.correct(authority_now);
     }
     let home = identity.home().clone();

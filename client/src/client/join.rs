@@ -65,7 +65,10 @@ pub enum JoinFailure {
     #[error(transparent)]
     Enrol(#[from] EnrolFailure),
     /// The identity that the token brought could not be kept: it is lost.
-    #[error("this program joined, and its identity could not be kept: {error}. Make room, and a new token")]
+    #[error(
+        "this program joined, but its identity could not be saved: {error}. Free disk space and create a new \
+         token"
+    )]
     NotKept {
         /// Why the identity cannot be used.
         error: IdentityError,
@@ -96,7 +99,7 @@ const fn after(is_kept: bool) -> &'static str {
     if is_kept {
         "Its identity is kept: start it again"
     } else {
-        "Its identity was not kept (`Join::keep_in`), so another try needs a new token"
+        "Its identity was not kept (`Join::keep_in`), so another attempt needs a new token"
     }
 }
 

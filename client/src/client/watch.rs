@@ -110,6 +110,6 @@ fn read(node: NodeId, item: Option<Result<Item, CallFailure>>) -> Result<Members
     match item {
         Some(Ok(item)) => decode_part(&item.item).map_err(|fault| broken(fault.to_string())),
         Some(Err(failure)) => Err(failure.into()),
-        None => Err(broken("it no longer tells the members".to_owned())),
+        None => Err(broken("it no longer sends membership updates".to_owned())),
     }
 }

@@ -63,9 +63,8 @@ pub(super) fn replicas(
 pub(super) fn crash(model: &ModelInfo) -> Option<ClusterDiagnostic> {
     let end = model.engine.as_ref()?.isolation.as_ref()?.killed_by.as_ref()?;
     let ModelInfo { name, version, .. } = model;
-    let message = format!(
-        "an input has ended the process of {name} version {version} ({end}); the nodes' logs say when"
-    );
+    let message =
+        format!("an input crashed the process of {name} version {version} ({end}); see the nodes' logs");
     Some(ClusterDiagnostic::warning(subject::ISOLATION, message).of(name))
 }
 

@@ -41,11 +41,11 @@ fn certificates(rows: &[MemberRow], now: u64) -> Vec<ClusterDiagnostic> {
         let remedy = if has_holder {
             "its log says why it was not renewed"
         } else {
-            "it renews by itself once a member with the authority's key runs"
+            "it is renewed automatically once a CA host is running"
         };
         let message = match left(member) {
-            0 => format!("the certificate of {name} has expired: if its clock is right, let it join anew"),
-            _ => format!("the certificate of {name} ends in {until}: {remedy}"),
+            0 => format!("the certificate of {name} has expired: if its clock is right, let it join again"),
+            _ => format!("the certificate of {name} expires in {until}: {remedy}"),
         };
         ClusterDiagnostic::problem(subject::CERTIFICATE, message).on(row)
     });
@@ -58,8 +58,8 @@ fn behind(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
     let late = alive(rows).filter(|(_, member)| (1..newest).contains(&member.trust.number));
     let told = late.map(|(row, member)| {
         let message = format!(
-            "{} goes by trust list {}, and {newest} is the newest: if that is so for more than {BEHIND_MAX:?}, see its \
-             log",
+            "{} uses trust list {}, and {newest} is the newest: if this lasts more than {BEHIND_MAX:?}, see \
+             its log",
             label(rows, row),
             member.trust.number
         );
@@ -111,8 +111,8 @@ fn doubles(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
     let double = rows.iter().filter_map(|row| Some((row, row.double?)));
     let told = double.map(|(row, other)| {
         let message = format!(
-            "{} runs twice, at {} and {other}, with one identity, as after copying a disk: on one of them stop it, move \
-             its identity directory away, and let it join anew (`lineside token create`)",
+            "{} runs twice, at {} and {other}, with one identity, as after copying a disk: on one of them \
+             stop it, move its identity directory away, and let it join again (`lineside token create`)",
             label(rows, row),
             row.address
         );
@@ -161,7 +161,7 @@ mod tests {
     fn a_certificate_that_was_not_renewed_as_the_others_were_is_named() {
         let told = troubles(&[held(row("press", 12, 3)), row("weld", 2, 3), row("paint", 0, 3)], NOW);
         assert_eq!(told.len(), 2, "{told:?}");
-        assert!(told[0].contains("weld ends in 2d") && told[0].contains("log"), "{told:?}");
+        assert!(told[0].contains("weld expires in 2d") && told[0].contains("log"), "{told:?}");
         assert!(told[1].contains("paint has expired"), "{told:?}");
     }
 
@@ -180,7 +180,7 @@ mod tests {
         let told = troubles(&[row("press", 3, 3), row("weld", 4, 3)], NOW);
         assert_eq!(told.len(), 1, "{told:?}");
         assert!(
-            told[0].contains("press ends in 3d: it renews") && told[0].contains("authority's key"),
+            told[0].contains("press expires in 3d: it is renewed") && told[0].contains("CA host"),
             "{told:?}"
         );
     }
@@ -192,7 +192,7 @@ mod tests {
         rows[2].double = Some(([10, 0, 0, 9], 7443).into());
         let told = troubles(&rows, NOW);
         assert_eq!(told.len(), 2, "{told:?}");
-        assert!(told[0].contains("weld goes by trust list 3, and 4"), "{told:?}");
+        assert!(told[0].contains("weld uses trust list 3, and 4"), "{told:?}");
         assert!(told[1].contains("paint runs twice") && told[1].contains("10.0.0.9:7443"), "{told:?}");
         let told = clocks(&rows, rows[0].node);
         assert!(told.len() == 1 && told[0].contains("clock of weld differs by -12m"), "{told:?}");

@@ -22,7 +22,7 @@ impl fmt::Display for TokenFate {
         f.write_str(match self {
             Self::Usable => "the token was not used: try again with it",
             Self::MaybeUsed => {
-                "the token may have been used: try again with it, and if it is refused make a new one \
+                "the token may have been used: try again with it, and if it is rejected make a new one \
                  (`lineside token create`)"
             }
             Self::Spent => "the token is of no more use: make a new one (`lineside token create`)",
@@ -59,13 +59,13 @@ pub enum TryError {
     #[error("the name cannot be resolved: {0}")]
     Unresolved(String),
     /// No answer in time.
-    #[error("no answer within {within:?}; does the member with the cluster's authority run there?")]
+    #[error("no response within {within:?}; is the CA host running there?")]
     Late {
         /// How long was waited.
         within: Duration,
     },
     /// The time was over before its turn came.
-    #[error("not asked, for want of time")]
+    #[error("not tried before the timeout")]
     NoTimeLeft,
     /// It did not give a certificate; the text names the address.
     #[error(transparent)]
@@ -76,7 +76,7 @@ pub enum TryError {
 #[derive(Debug, thiserror::Error)]
 pub enum EnrolFailure {
     /// None of the addresses led to a certificate, and none refused for good.
-    #[error("nobody at the token's addresses took this machine in: {}{}", list(tries), summary(tries, *fate))]
+    #[error("no address in the token accepted this machine: {}{}", list(tries), summary(tries, *fate))]
     NoAnswer {
         /// Who was asked, and what came of it.
         tries: Vec<Tried>,

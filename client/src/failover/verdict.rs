@@ -126,8 +126,8 @@ fn load_of(failure: &CallFailure) -> Option<LoadReport> {
 pub(super) fn deadly(failure: &CallFailure, attempts: u8) -> CallError {
     let node = node_of(failure);
     let text = format!(
-        "{node} and another node ended while they ran this request: it may be what ends them, so do not send it again; \
-         `lineside models` says on which model, once they are back"
+        "{node} and another node crashed while running this request: it may be the cause, so do not send it \
+         again; `lineside models` shows the model once they are back"
     );
     let fault = Fault { retryable: false, ..Fault::new(FaultCode::Lost, text) };
     CallError::Refused { node, fault, attempts }

@@ -17,13 +17,13 @@ const ONE_MEMBER_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum AskError {
     /// Nobody is known who could answer.
-    #[error("no member is known that could answer; is one running, and is its address right?")]
+    #[error("no known member can respond; is one running, and is its address right?")]
     NoMember,
     /// This member is not in the member list.
-    #[error("{0} is no member that is known here; `lineside members` lists those there are")]
+    #[error("{0} is not a known member; `lineside members` lists them")]
     UnknownMember(NodeId),
     /// Nobody answered in time.
-    #[error("no answer within {within:?}")]
+    #[error("no response within {within:?}")]
     Late {
         /// How long was waited.
         within: Duration,

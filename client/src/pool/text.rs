@@ -246,7 +246,7 @@ impl Pool<Mesh> {
 }
 
 fn does_not_go_on(node: NodeId) -> CallFailure {
-    let text = "it does not go on with texts that another node has begun, or not with such long ones";
+    let text = "it cannot resume a generation that another node started, or not one this long";
     let fault = Fault::new(FaultCode::ModelUnavailable, text);
     CallFailure::Fault { node, fault, report: None }
 }
@@ -387,7 +387,7 @@ impl Rest {
 /// What came in the place of an item.
 fn read(item: Option<Result<Item, CallFailure>>, node: NodeId) -> Result<GeneratedItem, Box<CallFailure>> {
     let invalid = |reason: String| Box::new(CallFailure::Invalid { node, reason });
-    let item = item.ok_or_else(|| invalid("the text ended without saying how".to_owned()))?;
+    let item = item.ok_or_else(|| invalid("the generation ended without a finish reason".to_owned()))?;
     let item = item.map_err(Box::new)?;
     decode_part(&item.item).map_err(|fault| invalid(fault.message))
 }

@@ -245,7 +245,7 @@ impl Enrolment for Enrols {
         remote: SocketAddr,
     ) -> BoxFuture<'static, Result<Enrolled, Fault>> {
         if let Some(wait) = self.wait.lock().unwrap().take() {
-            let fault = Fault::new(FaultCode::RateLimited, "too many tries to join from this address");
+            let fault = Fault::new(FaultCode::RateLimited, "too many join attempts from this address");
             let wait = u64::try_from(wait.as_millis()).unwrap();
             return Box::pin(std::future::ready(Err(fault.retry_after_ms(wait))));
         }

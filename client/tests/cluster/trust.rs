@@ -229,7 +229,7 @@ async fn a_client_that_was_revoked_hears_so_in_one_sentence() {
     let error = Client::connect(identity, [press.address, weld.address]).await.unwrap_err();
     assert!(matches!(error, ConnectError::NoMember { .. }), "{error:?}");
     let text = error.to_string();
-    assert_eq!(text.matches("refused your certificate").count(), 1, "{text}");
+    assert_eq!(text.matches("rejected your certificate").count(), 1, "{text}");
     assert_eq!(text.matches("the certificate was revoked").count(), 1, "{text}");
     assert!(text.contains(&weld.address.to_string()), "{text}");
 }

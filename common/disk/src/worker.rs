@@ -17,16 +17,16 @@ pub enum FileWorkError {
     #[error("{0}")]
     Failed(String),
     /// It was begun, and may still succeed.
-    #[error("the disk did not answer within {} s", WORK_MAX.as_secs())]
+    #[error("the disk did not respond within {} s", WORK_MAX.as_secs())]
     Late,
     /// It was not begun.
     #[error("the disk did not finish earlier work within {} s", WORK_MAX.as_secs())]
     Busy,
     /// It was not begun.
-    #[error("the system gives no thread: {0}")]
+    #[error("cannot start a thread: {0}")]
     NoThread(io::Error),
     /// It ended by a defect.
-    #[error("a defect ended the work; see the log")]
+    #[error("internal error; see the log")]
     Panicked,
 }
 

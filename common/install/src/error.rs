@@ -92,7 +92,7 @@ impl InstallError {
             InstallFailure::NoPip { .. } => format!("{title} cannot be installed without pip"),
             InstallFailure::Cache { path, .. } => format!("{title} cannot be stored in {}", path.display()),
             InstallFailure::DiskFull { path } => {
-                format!("there is no room for {title} in {}", path.display())
+                format!("not enough disk space for {title} in {}", path.display())
             }
             InstallFailure::Busy { .. } => format!("another process is still installing {title}"),
             InstallFailure::Offline { .. } => {
@@ -119,7 +119,7 @@ impl InstallError {
             }
             InstallFailure::Cache { source, .. } => source.to_string(),
             InstallFailure::DiskFull { .. } => format!("the disk is full; {room}"),
-            InstallFailure::Busy { waited } => format!("it did not end within {} s", waited.as_secs()),
+            InstallFailure::Busy { waited } => format!("it did not finish within {} s", waited.as_secs()),
             InstallFailure::NoPip { said }
             | InstallFailure::Offline { said }
             | InstallFailure::NoVersion { said }
@@ -138,7 +138,9 @@ impl InstallError {
             InstallFailure::NoPython => "install python3 and its pip",
             InstallFailure::NoPip { .. } => "install pip (on Debian and Ubuntu: the package python3-pip)",
             InstallFailure::Cache { .. } => "make it writable, or set LINESIDE_CACHE to another directory",
-            InstallFailure::DiskFull { .. } => "make room, or set LINESIDE_CACHE to a directory with more",
+            InstallFailure::DiskFull { .. } => {
+                "free disk space, or set LINESIDE_CACHE to a directory with more"
+            }
             InstallFailure::Busy { .. } | InstallFailure::Late { .. } | InstallFailure::Unpack { .. } => {
                 "try again"
             }

@@ -65,7 +65,7 @@ pub enum RunError {
         source: io::Error,
     },
     /// It was killed when its time was over.
-    #[error("{program} did not end within {} s and was stopped", .limit.as_secs())]
+    #[error("{program} did not finish within {} s and was stopped", .limit.as_secs())]
     Late {
         /// The program.
         program: String,

@@ -78,7 +78,7 @@ pub enum DialError {
         own: ClusterId,
     },
     /// The hello was answered with a fault, or not at all.
-    #[error("{address} did not answer our greeting: {reason}")]
+    #[error("{address} did not respond to the handshake: {reason}")]
     NoGreeting {
         /// The address that was dialled.
         address: SocketAddr,
@@ -94,7 +94,7 @@ pub enum DialError {
         reason: String,
     },
     /// The last dial failed a moment ago.
-    #[error("{address} did not answer a moment ago; the next dial is in {retry_in:?}")]
+    #[error("{address} did not respond a moment ago; the next attempt is in {retry_in:?}")]
     Backoff {
         /// Who would be dialled.
         address: SocketAddr,
@@ -118,7 +118,7 @@ pub enum Refuser {
 /// A refusal as a sentence that names who refused whom.
 pub(crate) fn refused(address: SocketAddr, by: Refuser, refusal: Refusal) -> String {
     match (refusal.is_of_certificate(), by) {
-        (true, Refuser::Peer) => format!("the node at {address} refused your certificate: {refusal}"),
+        (true, Refuser::Peer) => format!("the node at {address} rejected your certificate: {refusal}"),
         (true, Refuser::Us) => format!("the certificate of {address} is not accepted here: {refusal}"),
         (false, Refuser::Peer | Refuser::Us) => format!("{address}: {refusal}"),
     }
@@ -136,7 +136,7 @@ pub enum CallFailure {
         error: DialError,
     },
     /// The connection broke before the answer.
-    #[error("lost {node} before its answer: {reason}")]
+    #[error("lost {node} before its response: {reason}")]
     Lost {
         /// Who was called.
         node: NodeId,
@@ -158,7 +158,7 @@ pub enum CallFailure {
         report: Option<RunReport>,
     },
     /// The answer breaks the protocol.
-    #[error("{node} sent an answer that breaks the protocol: {reason}")]
+    #[error("{node} sent a response that breaks the protocol: {reason}")]
     Invalid {
         /// Who was called.
         node: NodeId,

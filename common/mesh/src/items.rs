@@ -60,7 +60,7 @@ fn read_part(frame: &Frame, call: RequestId, expected: u64) -> Result<Part, Stri
     let message = Message::decode(frame.kind, &frame.document).map_err(|error| error.to_string())?;
     let (id, part) = match message {
         Message::Item { id, number, .. } if id == call && number != expected => {
-            return Err(format!("item {number} came in the place of item {expected}"));
+            return Err(format!("item {number} came instead of item {expected}"));
         }
         Message::Item { id, number, item } => {
             let item = shared_part(&frame.document, item);
@@ -72,13 +72,13 @@ fn read_part(frame: &Frame, call: RequestId, expected: u64) -> Result<Part, Stri
             return Err(format!("the peer could not read the request: {fault}"));
         }
         Message::Request { .. } | Message::Notification { .. } | Message::Batch(_) => {
-            return Err("a frame that answers nothing came in the place of an item".to_owned());
+            return Err("expected an item, got a frame that belongs to no call".to_owned());
         }
     };
     if id == call {
         Ok(part)
     } else {
-        Err(format!("an answer to the call {} came on the stream of the call {}", id.0, call.0))
+        Err(format!("a response to the call {} came on the stream of the call {}", id.0, call.0))
     }
 }
 
@@ -153,7 +153,7 @@ mod tests {
     fn a_gap_or_a_repetition_in_the_numbers_breaks_the_protocol() {
         for number in [0, 2, 4, u64::MAX] {
             let error = read_part(&item(CALL, number), CALL, 3).unwrap_err();
-            assert!(error.contains("in the place of item 3"), "{error}");
+            assert!(error.contains("instead of item 3"), "{error}");
         }
     }
 

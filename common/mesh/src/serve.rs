@@ -253,12 +253,12 @@ impl Calls {
                     return None;
                 }
                 if frame.is_without_payload {
-                    let text = "this peer sends more tensors at once than there is room for";
+                    let text = "this peer sends more tensor data at once than its memory budget allows";
                     self.refuse(Some(id), &Fault::new(FaultCode::Busy, text).retry_after_ms(50));
                     return None;
                 }
                 if self.serving.unwritten.bytes() >= unwritten_max(self.serving.peer.role) {
-                    let text = "the answers to earlier calls of this connection are not read";
+                    let text = "the responses to earlier calls of this connection are not being read";
                     self.refuse(Some(id), &Fault::new(FaultCode::Busy, text).retry_after_ms(50));
                     return None;
                 }

@@ -291,7 +291,7 @@ impl Drop for Responder {
         let fault = if self.cancelled.is_set() {
             Fault::new(FaultCode::Cancelled, "the caller cancelled the call")
         } else {
-            Fault::new(FaultCode::Internal, "the call was dropped without an answer; see this member's log")
+            Fault::new(FaultCode::Internal, "the call was dropped without a response; see this member's log")
         };
         self.send(|id| EncodedFrame::error(Some(id), &fault, None));
     }

@@ -41,7 +41,8 @@ impl Inner {
         match DialSettings::new(config, credentials) {
             Ok(dialling) => self.dialling.store(Arc::new(dialling)),
             Err(error) => {
-                error!(%error, "the changed identity cannot be dialled with; going on with the old one");
+                error!(%error, "the new identity cannot be used for outgoing connections; keeping the old \
+                                one");
             }
         }
         if config.listen.is_none() {
@@ -55,7 +56,8 @@ impl Inner {
                 self.endpoint.set_server_config(Some(server));
             }
             Err(error) => {
-                error!(%error, "the changed identity cannot be shown; going on with the old one");
+                error!(%error, "the new identity cannot be used for incoming connections; keeping the old \
+                                one");
             }
         }
     }

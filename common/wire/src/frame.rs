@@ -104,7 +104,7 @@ pub enum InvalidFrame {
     #[error("frame kind {0} is not known")]
     UnknownKind(u8),
     /// Reserved bytes that are not zero.
-    #[error("the reserved bytes of a frame head must be zero")]
+    #[error("the reserved bytes of a frame header must be zero")]
     ReservedBytes,
     /// The document is too long.
     #[error("a document of {length} bytes: at most {max} are allowed")]

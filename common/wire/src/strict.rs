@@ -40,7 +40,7 @@ pub enum InvalidDocument {
         at: usize,
     },
     /// A map key is no text.
-    #[error("a map key that is no text at byte {at}")]
+    #[error("a map key that is not a string at byte {at}")]
     KeyNotText {
         /// Where it stands.
         at: usize,

@@ -70,7 +70,7 @@ impl Tasks {
 
     fn begin(&mut self, task: Task, work: impl Future<Output = TaskResult> + Send + 'static) {
         let bounded = async move {
-            let late = || task.failed(format!("no end within {TASK_TIME_MAX:?}"));
+            let late = || task.failed(format!("not finished within {TASK_TIME_MAX:?}"));
             timeout(TASK_TIME_MAX, work).await.unwrap_or_else(|_| late())
         };
         let spawned = self.tasks.spawn(bounded);

@@ -115,13 +115,13 @@ impl Driver {
             Verdict::NoMember => {
                 self.counters.dials_no_member += 1;
                 if dial.expect.is_none() {
-                    tracing::warn!(%address, "who answers at a seed's address is no member, but a client");
+                    tracing::warn!(%address, "the peer at a seed address is a client, not a member");
                 }
             }
             Verdict::Failed(times) => {
                 self.counters.dials_failed += 1;
                 if dial.expect.is_none() && times == SEED_FAILURES_TOLD {
-                    tracing::warn!(%address, %reason, "a seed cannot be reached; it is tried on");
+                    tracing::warn!(%address, %reason, "a seed cannot be reached; retrying");
                 } else {
                     tracing::debug!(%address, %reason, times, "nobody was reached");
                 }
@@ -185,7 +185,7 @@ impl Driver {
         if let Some(times) = to_tell(before.src_mismatch, now.src_mismatch) {
             tracing::warn!(
                 %from, times,
-                "gossip packets in another member's name were dropped: the member that sent them is damaged or taken over"
+                "gossip packets in another member's name were dropped: the sender is faulty or compromised"
             );
         }
         if let Some(times) = to_tell(before.foreign_cluster, now.foreign_cluster) {
@@ -204,7 +204,7 @@ impl Driver {
         match (before, self.gossip.counters().health_level) {
             (0, level) if level != 0 => tracing::warn!(
                 level,
-                "this member is late itself, or cut off: it gives silent members more time before it declares them dead"
+                "this member is slow or disconnected: it waits longer before it declares silent members down"
             ),
             (level, 0) if level != 0 => tracing::info!("this member is no longer late"),
             _ => {}
@@ -254,15 +254,16 @@ impl Driver {
         if node == self.own {
             tracing::error!(
                 %node, address = %other, own_address = %known,
-                "another machine has this machine's identity: one of the two disks is a copy. On the copy, stop \
-                 Lineside, remove the folder `identity` from the data directory, and join it anew with a token \
-                 (`lineside token create`)"
+                "another machine has this machine's identity: one of the two disks is a copy. On the copy, \
+                 stop Lineside, remove the folder `identity` from the data directory, and join it again with \
+                 a token (`lineside token create`)"
             );
         } else {
             tracing::error!(
                 %node, %known, %other,
-                "two machines have the same identity: one of the two disks is a copy. On the copy, stop Lineside, \
-                 remove the folder `identity` from the data directory, and join it anew with a token"
+                "two machines have the same identity: one of the two disks is a copy. On the copy, stop \
+                 Lineside, remove the folder `identity` from the data directory, and join it again with a \
+                 token"
             );
         }
     }
@@ -273,7 +274,8 @@ impl Driver {
             "this member begins a new epoch: the others declared it down, or know a later one"
         );
         if let Err(error) = self.epoch.renewed(epoch) {
-            tracing::error!(%error, epoch, "the epoch cannot be written; the next start may count too low");
+            tracing::error!(%error, epoch, "the epoch cannot be written; the next start may reuse a lower \
+                                            one");
         }
         self.shared.epoch.store(epoch, Ordering::Relaxed);
     }

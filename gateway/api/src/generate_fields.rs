@@ -85,7 +85,7 @@ fn read<T>(
     make: impl FnOnce(&GenerationOptions, &Prompt<'_>) -> Result<T, Fault>,
 ) -> Result<(Option<String>, T), Fault> {
     let wrong = |error| {
-        invalid(format!("the body is no request for a text: {error}; write {{\"text_input\": \"...\"}}"))
+        invalid(format!("the body is not a generation request: {error}; write {{\"text_input\": \"...\"}}"))
     };
     let Request { text_input, id, parameters } = serde_json::from_slice(body).map_err(wrong)?;
     let mut fields: Object<'_, FIELDS_MAX> = serde_json::from_slice(body).map_err(wrong)?;
@@ -97,7 +97,7 @@ fn read<T>(
     let only: Option<[&RawValue; 1]> = serde_json::from_str(text_input.get()).ok();
     let prompt = only.map_or(text_input, |[only]| only);
     if !prompt.get().starts_with('"') {
-        return Err(invalid("text_input must be a text"));
+        return Err(invalid("text_input must be a string"));
     }
     Ok((id, make(&options, &Prompt::Text { prompt })?))
 }
@@ -141,7 +141,7 @@ mod tests {
         .unwrap();
         assert_eq!((id.as_deref(), options), (Some("7"), (Some(3), Some(0.5))));
         assert_eq!(prompt, r#""a""#);
-        assert!(params(r#"{"text_input": 7}"#).unwrap_err().message.contains("must be a text"));
+        assert!(params(r#"{"text_input": 7}"#).unwrap_err().message.contains("must be a string"));
         assert!(params(r#"{"prompt": "a"}"#).unwrap_err().message.contains("text_input"));
     }
 }

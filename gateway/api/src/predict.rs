@@ -122,7 +122,7 @@ fn unsupported(text: &str) -> Rejection {
 }
 
 fn broken_form(error: form::BrokenForm) -> Rejection {
-    Rejection::bad_request(format!("the body is no form (multipart/form-data): {error}"))
+    Rejection::bad_request(format!("the body is not a form (multipart/form-data): {error}"))
 }
 
 fn form(body: &Bytes, boundary: &str) -> Result<Vec<form::Part>, Rejection> {
@@ -248,7 +248,7 @@ fn document(done: &TaskResponse) -> Result<(&[u8], Prediction), Fault> {
     };
     let document = document.trim_ascii();
     let prediction = serde_json::from_slice(document).ok().filter(|_| document.starts_with(b"{"));
-    Ok((document, prediction.ok_or_else(|| done.broken("its prediction is no JSON object"))?))
+    Ok((document, prediction.ok_or_else(|| done.broken("its prediction is not a JSON object"))?))
 }
 
 fn verdict(done: &TaskResponse, prediction: Prediction) -> Result<Vec<u8>, Fault> {

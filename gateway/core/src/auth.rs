@@ -304,17 +304,17 @@ impl Shared {
         }
         match &caller.who {
             Who::Anonymous | Who::Internal { .. } if permission.is_operators() => denied(format!(
-                "{0} needs an API key that names it; on the machine with the authority's key: lineside keys create --name \
-                 NAME --method {0}",
+                "{0} needs an API key that names it; on the CA host: lineside keys create --name NAME \
+                 --method {0}",
                 permission.name()
             )),
             Who::Anonymous if permission.changes() && control != ModelControl::Open => denied(format!(
-                "{0} needs an API key that allows it; on the machine with the authority's key: \
-                 lineside keys create --name NAME --method {0}",
+                "{0} needs an API key that allows it; on the CA host: lineside keys create --name NAME \
+                 --method {0}",
                 permission.name()
             )),
             Who::Internal { .. } if permission.changes() => {
-                denied(format!("{} is nothing that jobs may do", permission.name()))
+                denied(format!("jobs are not allowed to call {}", permission.name()))
             }
             Who::Anonymous | Who::Internal { .. } => Ok(()),
             Who::Key(_) if !self.is_valid(caller) => denied(
@@ -337,16 +337,17 @@ impl Shared {
             self.metrics.limited(limited.limit);
             return limited.spread(rand::random()).into();
         }
-        let text = "the API key is not valid here: it is not known, was revoked, or has expired; on the machine with the \
-                    authority's key, `lineside keys list` shows the keys, and `lineside keys create --name NAME` makes one";
+        let text = "the API key is not valid here: it is not known, was revoked, or has expired; on the CA \
+                    host, `lineside keys list` shows the keys, and `lineside keys create --name NAME` makes \
+                    one";
         Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text)
     }
 }
 
 /// The refusal of whoever shows no key where one is needed.
 fn needed() -> Rejection {
-    let text = "an API key is needed here: send one as X-Api-Key or as Authorization: Bearer; on the machine with the \
-                authority's key, `lineside keys create --name NAME` makes one";
+    let text = "an API key is needed here: send one as X-Api-Key or as Authorization: Bearer; on the CA \
+                host, `lineside keys create --name NAME` makes one";
     Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text)
 }
 
@@ -375,8 +376,8 @@ fn key_may(key: &ApiKey, permission: Permission, model: Option<&str>) -> Result<
     let id = ApiKeyId(*key.id);
     if !permission.methods().iter().any(|method| key.may_call(method)) {
         return denied(format!(
-            "the API key {name:?} ({id}) may not call {0}: it may call {1}; on the machine with the authority's key: \
-             lineside keys create --name {name:?} --method {0}",
+            "the API key {name:?} ({id}) may not call {0}: it may call {1}; on the CA host: lineside keys \
+             create --name {name:?} --method {0}",
             permission.name(),
             key.methods.join(", "),
         ));
@@ -385,8 +386,8 @@ fn key_may(key: &ApiKey, permission: Permission, model: Option<&str>) -> Result<
         Some(model) if !key.may_use(model) => {
             let model = shown_name(model);
             denied(format!(
-                "the API key {name:?} ({id}) may not use the model {model:?}: it may use {}; on the machine with the \
-                 authority's key: lineside keys create --name {name:?} --model {model:?}",
+                "the API key {name:?} ({id}) may not use the model {model:?}: it may use {}; on the CA host: \
+                 lineside keys create --name {name:?} --model {model:?}",
                 key.models.join(", "),
             ))
         }

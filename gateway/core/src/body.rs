@@ -123,7 +123,7 @@ impl Reservation {
     /// There is not that much; it keeps what it has.
     pub fn grow(&mut self, bytes: usize) -> Result<(), Fault> {
         if !self.room.take(bytes) {
-            let text = "the gateway holds as many bytes of requests and answers as it may; try again shortly";
+            let text = "the gateway's memory budget for requests and responses is used up; try again shortly";
             return Err(Fault::new(FaultCode::Busy, text).retry_after_ms(1_000));
         }
         self.bytes += bytes;
@@ -237,16 +237,16 @@ pub async fn next(body: &mut InBody, limits: BodyLimits) -> Result<Option<Bytes>
                 return Err(Rejection::bad_request(format!("the body of the request is broken: {error}")));
             }
             Err(_) if limits.is_named && limits.deadline <= idle => {
-                let text = "the time for the request ran out before its body was complete";
+                let text = "the request timed out before its body was complete";
                 return Err(Fault::new(FaultCode::DeadlineExceeded, text).into());
             }
             // A client that paused is to blame, whichever of the gateway's own limits comes first: by default they are
             // equal.
             Err(_) => {
                 let text = if limits.deadline <= idle {
-                    "the body of the request did not come to its end in time".to_owned()
+                    "the request body was not received in time".to_owned()
                 } else {
-                    format!("the body of the request stopped for {:?}", limits.idle_max)
+                    format!("the request body stalled for {:?}", limits.idle_max)
                 };
                 return Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT", text));
             }

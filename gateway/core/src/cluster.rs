@@ -58,7 +58,7 @@ pub trait InferenceBackend {
 
     /// Begins a text, on as many nodes as it takes. Dropping the stream ends the text.
     fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
-        let reason = "this gateway asks for no texts".to_owned();
+        let reason = "this gateway cannot generate text".to_owned();
         Box::pin(async { Err(CallError::NoNode { model: call.params.model, reason }) })
     }
 }
@@ -104,7 +104,9 @@ pub trait ModelRegistry {
         by: String,
     ) -> BoxFuture<'_, Result<Box<dyn ModelUpload>, Fault>> {
         let _ = (name, version, by);
-        Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway takes no models")) })
+        Box::pin(async {
+            Err(Fault::new(FaultCode::MethodNotFound, "this gateway does not accept model uploads"))
+        })
     }
 
     /// What the models have done, summed over the nodes that answer until the deadline. Dropping the future takes the
@@ -201,7 +203,9 @@ pub trait Administration {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), Fault>> {
         let _ = (order, member, by, deadline);
-        Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway gives no orders")) })
+        Box::pin(async {
+            Err(Fault::new(FaultCode::MethodNotFound, "this gateway cannot send commands to members"))
+        })
     }
 
     /// Makes the line with which one machine joins as this role, under this name if there is one.
@@ -210,7 +214,9 @@ pub trait Administration {
     /// The authority's key is not here, or it cannot be used.
     fn invite(&self, role: Role, name: Option<String>) -> BoxFuture<'_, Result<Invitation, Fault>> {
         let _ = (role, name);
-        Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway lets nobody in")) })
+        Box::pin(async {
+            Err(Fault::new(FaultCode::MethodNotFound, "this gateway cannot create join tokens"))
+        })
     }
 
     /// The log of this process, where it can be changed while it runs.

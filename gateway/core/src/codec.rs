@@ -47,7 +47,7 @@ pub fn of_request(headers: &HeaderMap) -> Result<Option<Encoding>, Rejection> {
         |text: String| Rejection::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_MEDIA_TYPE", text);
     let mut packed = None;
     for line in headers.get_all(header::CONTENT_ENCODING) {
-        let names = line.to_str().map_err(|_| unknown("Content-Encoding is no text".to_owned()))?;
+        let names = line.to_str().map_err(|_| unknown("Content-Encoding is not valid text".to_owned()))?;
         for name in names.split(',').map(str::trim) {
             if name.is_empty() || name.eq_ignore_ascii_case("identity") {
                 continue;
@@ -55,12 +55,13 @@ pub fn of_request(headers: &HeaderMap) -> Result<Option<Encoding>, Rejection> {
             let encoding = Encoding::named(name).ok_or_else(|| {
                 let name: String = name.chars().take(32).collect();
                 unknown(format!(
-                    "the body is packed as {name:?}: send it as gzip or deflate, or without Content-Encoding"
+                    "the body is compressed as {name:?}: send it as gzip or deflate, or without \
+                     Content-Encoding"
                 ))
             })?;
             if packed.replace(encoding).is_some() {
                 return Err(unknown(
-                    "the body is packed more than once: pack it once, or not at all".to_owned(),
+                    "the body is compressed more than once: compress it once, or not at all".to_owned(),
                 ));
             }
         }

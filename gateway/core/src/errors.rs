@@ -110,7 +110,7 @@ pub fn shown_name(name: &str) -> String {
 
 /// The fault of a node's answer that is not what was asked for.
 pub fn broken_answer(node: NodeId, problem: &str) -> Fault {
-    Fault::new(FaultCode::Internal, format!("the answer of node {node} is broken: {problem}"))
+    Fault::new(FaultCode::Internal, format!("the response of node {node} is invalid: {problem}"))
 }
 
 /// Returns `INVALID_PARAMS` with this message.

@@ -105,7 +105,7 @@ pub fn affinity(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
     match text {
         Some(text) => Ok((!text.is_empty()).then(|| text.to_owned())),
         None => Err(Rejection::bad_request(format!(
-            "X-Lineside-Affinity must be a text of at most {AFFINITY_BYTES_MAX} visible ASCII characters"
+            "X-Lineside-Affinity must be a string of at most {AFFINITY_BYTES_MAX} visible ASCII characters"
         ))),
     }
 }

@@ -278,12 +278,13 @@ impl Shared {
         let text = match crowded {
             Overload::Full => {
                 format!(
-                    "the gateway works on {max} requests, as many as it may (in_flight_max); try again shortly"
+                    "the gateway is at its limit of {max} concurrent requests (in_flight_max); try again \
+                     shortly"
                 )
             }
             Overload::Share(own) => format!(
-                "the gateway works on {own} requests of yours, and leaves the rest of its {max} places (in_flight_max) to \
-                 other clients; wait for answers before you send more"
+                "the gateway has {own} requests of yours in flight, and reserves the rest of its {max} slots \
+                 (in_flight_max) for other clients; wait for responses before you send more"
             ),
         };
         Fault::new(FaultCode::Busy, text).retry_after_ms(spread(CROWDED_RETRY_MS, rand::random()))
@@ -299,10 +300,10 @@ impl Shared {
         let of_address = by_address.get(&from).copied().unwrap_or_default();
         let config = self.config();
         if config.connections_per_address_max <= of_address {
-            return Err("your address has as many connections as it may (connections_per_address_max)");
+            return Err("your address has reached its connection limit (connections_per_address_max)");
         }
         if !take(&self.connections, config.connections_max) {
-            return Err("the gateway has as many connections as it may (connections_max)");
+            return Err("the gateway has reached its connection limit (connections_max)");
         }
         by_address.insert(from, of_address + 1);
         self.metrics.connections.inc();
@@ -344,7 +345,7 @@ pub async fn in_time<T>(
 ) -> Result<T, Fault> {
     // The cluster keeps the deadline; this only makes sure that no defect there can hold a caller for ever.
     tokio::time::timeout_at(deadline + GRACE, asked).await.unwrap_or_else(|_| {
-        let text = "the time for the call ran out before every node had answered; those that were told go on";
+        let text = "the call timed out before every node had responded; the nodes that received it continue";
         Err(Fault::new(FaultCode::DeadlineExceededRunning, text))
     })
 }

@@ -149,7 +149,7 @@ impl Regions {
             )));
         }
         if regions.len() >= REGIONS_MAX {
-            let text = format!("there are {REGIONS_MAX} regions, as many as there may be: unregister one");
+            let text = format!("the limit of {REGIONS_MAX} regions is reached: unregister one");
             return Err(Fault::new(FaultCode::LimitExceeded, text));
         }
         regions.insert(name.to_owned(), Arc::new(Region { key, offset, byte_size, file }));
@@ -189,7 +189,7 @@ impl Regions {
         let max = u64::from(Limits::default().payload_bytes_max);
         let length = usize::try_from(place.byte_size).ok().filter(|_| place.byte_size <= max);
         let length = length.ok_or_else(|| {
-            Fault::new(FaultCode::LimitExceeded, format!("a tensor of more than {max} bytes is not taken"))
+            Fault::new(FaultCode::LimitExceeded, format!("a tensor of more than {max} bytes is not accepted"))
         })?;
         let mut tensor = AlignedBuffer::with_length(length);
         let mut piece = vec![0; PIECE_BYTES.min(length)];
@@ -256,7 +256,11 @@ fn open(directory: &Path, key: &str) -> io::Result<File> {
     }
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
     let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(directory.join(name))?;
-    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is no memory")) }
+    if file.metadata()?.is_file() {
+        Ok(file)
+    } else {
+        Err(io::Error::other("it is not a shared memory object"))
+    }
 }
 
 fn unknown(name: &str) -> Fault {

@@ -61,7 +61,7 @@ pub enum WebTlsError {
         reason: String,
     },
     /// Certificate and key do not belong together, or rustls refuses them.
-    #[error("the certificate for HTTPS cannot be used: {0}")]
+    #[error("the HTTPS certificate cannot be used: {0}")]
     Unusable(String),
 }
 
@@ -143,8 +143,9 @@ impl WebTls {
         };
         let pem = bytes(chain)?;
         let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
-        let certificates = certificates
-            .map_err(|error| failed(chain, format!("it is damaged ({error}); write the certificate anew")))?;
+        let certificates = certificates.map_err(|error| {
+            failed(chain, format!("it is damaged ({error}); write the certificate again"))
+        })?;
         if certificates.is_empty() {
             let reason = "it holds no certificate; it must be PEM, the own certificate first";
             return Err(failed(chain, reason.to_owned()));

@@ -183,9 +183,9 @@ impl<B> WatchedBody<B> {
             return Ok(());
         }
         let text = if until == quiet_until {
-            format!("the request stopped for {pause:?}")
+            format!("the request stalled for {pause:?}")
         } else {
-            "the time for the request ran out before all of it was there".to_owned()
+            "the request timed out before it was fully received".to_owned()
         };
         Err(Fault::new(FaultCode::DeadlineExceeded, text))
     }

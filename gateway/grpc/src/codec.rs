@@ -73,7 +73,7 @@ impl<U: Message + Default + 'static> Decoder for MeasuredDecoder<U> {
 }
 
 fn broken(why: &str) -> Fault {
-    Fault::new(FaultCode::InvalidRequest, format!("the message is not what this method takes: {why}"))
+    Fault::new(FaultCode::InvalidRequest, format!("invalid message for this method: {why}"))
 }
 
 /// Checks that an encoded [`ModelInferRequest`] stays within limits when it is decoded.
@@ -192,7 +192,7 @@ fn each<'a>(
                 message = message.get(4..).ok_or_else(short)?;
                 Value::Number
             }
-            _ => return Err(broken("a field has a form that is no longer in use")),
+            _ => return Err(broken("a field has a deprecated wire type")),
         };
         see(field, value)?;
     }
@@ -266,7 +266,7 @@ mod tests {
     #[test]
     fn a_torn_message_says_so() {
         for torn in [&[0x2a][..], &[0x2a, 5, 1], &[0x80], &[0xff; 11], &[0x0b], &[0x09, 1], &[0x0d, 1]] {
-            refused(torn, "not what this method takes");
+            refused(torn, "invalid message for this method");
         }
     }
 

@@ -123,7 +123,7 @@ impl CallState {
             Some(Ok(elements)) if elements.len() == 1 => std::str::from_utf8(elements[0]).ok(),
             _ => None,
         };
-        let wanted = || invalid(format!("{INPUT} must be one element of BYTES, a text in UTF-8"));
+        let wanted = || invalid(format!("{INPUT} must be one element of BYTES, a UTF-8 string"));
         let prompt = to_raw_value(text.ok_or_else(wanted)?).expect("a text is JSON");
         let options = options(&params.parameters)?;
         let head = TextHead { id, model: params.model.as_str().to_owned(), version: model.version };

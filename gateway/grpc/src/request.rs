@@ -143,7 +143,7 @@ fn place(parameters: &HashMap<String, InferParameter>) -> Result<Option<Place>, 
     let (ParameterChoice::StringParam(region), Some(byte_size)) = (region, number("shared_memory_byte_size"))
     else {
         let text =
-            "shared memory needs the parameters shared_memory_region, a text, and shared_memory_byte_size";
+            "shared memory needs the parameters shared_memory_region, a string, and shared_memory_byte_size";
         return Err(text.to_owned());
     };
     let offset = number("shared_memory_offset").unwrap_or(0);

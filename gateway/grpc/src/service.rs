@@ -35,7 +35,7 @@ fn not_served<T>(why: &str) -> Answered<T> {
     Err(status::of_fault(Fault::new(FaultCode::MethodNotFound, why)))
 }
 
-const NO_CUDA_MEMORY: &str = "shared memory of CUDA is not served: send tensors in the message";
+const NO_CUDA_MEMORY: &str = "CUDA shared memory is not supported: send tensors in the message";
 
 /// A version as a request gives it: empty is none.
 fn named(version: &str) -> Option<&str> {

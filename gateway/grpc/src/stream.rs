@@ -101,7 +101,7 @@ impl Stream for Answers {
 }
 
 fn defect() -> Status {
-    let text = "the stream ended by a defect of the gateway; see its log";
+    let text = "the stream ended with an internal error; see the gateway's log";
     status::of_fault(Fault::new(FaultCode::Internal, text))
 }
 
@@ -238,13 +238,13 @@ impl Driver {
                     }
                 }
                 Event::Unread => {
-                    return Err(refused(FaultCode::Cancelled, "the answers of the stream are not read"));
+                    return Err(refused(
+                        FaultCode::Cancelled,
+                        "the client does not read the stream's responses",
+                    ));
                 }
                 Event::Late => {
-                    return Err(refused(
-                        FaultCode::DeadlineExceededRunning,
-                        "the time for the stream is over",
-                    ));
+                    return Err(refused(FaultCode::DeadlineExceededRunning, "the stream timed out"));
                 }
                 Event::Leave => {
                     self.close(refused(FaultCode::Draining, "this gateway is leaving: ask another"));

@@ -186,7 +186,7 @@ impl Reader {
     /// The piece on its way to the client. An error breaks the answer off, so that nobody takes a part for the whole.
     fn frame(&self, piece: lineside_jobs::Answer) -> Result<Frame<Bytes>, BodyError> {
         if piece.status != StatusCode::OK {
-            return Err(format!("a piece of the answers cannot be read: {}", piece.status).into());
+            return Err(format!("a chunk of the results cannot be read: {}", piece.status).into());
         }
         let piece = piece.body;
         let room = self.service.shared().bodies.reserve(piece.len()).map_err(|fault| fault.message)?;

@@ -70,8 +70,9 @@ pub(super) async fn create(
 ) -> Result<HttpResponse, Rejection> {
     let jobs = service.local()?;
     let (body, _room) = ctx.json().await?;
-    let new: NewBatch = serde_json::from_slice(&body)
-        .map_err(|error| encoding::or_encoding(&body, invalid(format!("the body is no batch: {error}"))))?;
+    let new: NewBatch = serde_json::from_slice(&body).map_err(|error| {
+        encoding::or_encoding(&body, invalid(format!("the body is not a batch: {error}")))
+    })?;
     let lines = files::read(service, "input_file_id", &new.input_file_id).await?;
     let room = ctx.shared().bodies.reserve(lines.len())?;
     let number = rand::random();
@@ -94,7 +95,7 @@ pub(super) async fn create(
         let _room = room;
         take(&store, parts, document).await
     });
-    let ended = |_| StoreError::Broken("this gateway ends".to_owned());
+    let ended = |_| StoreError::Broken("this gateway is shutting down".to_owned());
     let document = taking.await.map_err(ended).flatten().map_err(refused)?;
     Ok(HttpResponse::json(StatusCode::OK, &batch(jobs, &document).await?))
 }

@@ -42,7 +42,7 @@ pub(super) fn of_here(service: &JobService, jobs: &Jobs) -> Vec<BrokerRow> {
     let models = service.cluster().models();
     let row = |mut broker: BrokerStatus| {
         let is_known = models.iter().any(|model| model.name.as_str() == broker.model);
-        let unknown = || format!("no node has the model {}: what comes for it waits", broker.model);
+        let unknown = || format!("no node has the model {}: its messages wait", broker.model);
         broker.problem = broker.problem.take().or_else(|| (!is_known).then(unknown));
         BrokerRow::of(gateway.clone(), broker)
     };

@@ -119,7 +119,7 @@ impl Feed {
         };
         let places: Option<BTreeMap<NodeId, u64>> =
             cursor.split('~').filter(|place| !place.is_empty()).take(PLACES_MAX).map(place).collect();
-        let text = "the cursor is none: take it from the last event, or leave it out";
+        let text = "the cursor is invalid: take it from the last event, or leave it out";
         Ok(Self {
             service,
             began: None,

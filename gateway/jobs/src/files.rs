@@ -76,7 +76,7 @@ fn file(document: &Document) -> Value {
 pub(super) async fn create(ctx: &mut RequestContext<'_>, jobs: &Jobs) -> Result<HttpResponse, Rejection> {
     let media = ctx.head.headers.get(header::CONTENT_TYPE).and_then(|media| media.to_str().ok());
     let broken = |error: form::BrokenForm| {
-        Rejection::bad_request(format!("the body is no form (multipart/form-data) with a file: {error}"))
+        Rejection::bad_request(format!("the body is not a form (multipart/form-data) with a file: {error}"))
     };
     let boundary = form::boundary(media.unwrap_or_default()).map_err(broken)?;
     let (body, _room) = ctx.body().await?;
@@ -136,7 +136,7 @@ pub(super) async fn read(service: &JobService, field: &str, id: &str) -> Result<
     match StatusCode::from_u16(answer.status).unwrap_or(StatusCode::BAD_GATEWAY) {
         StatusCode::OK => Ok(answer.body),
         status if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
-            Err(Rejection::bad_request(format!("there is no file with this {field}, or its time is over")))
+            Err(Rejection::bad_request(format!("there is no file with this {field}, or it has expired")))
         }
         // Its gateway is off, or has no room for it.
         _ => {
@@ -171,8 +171,7 @@ pub(super) async fn delete(
 ) -> Result<HttpResponse, Rejection> {
     let jobs = service.local()?;
     if of_batch.is_some() {
-        let text =
-            "this file is made of the answers of a batch, and is deleted with them (jobs.keep_results)";
+        let text = "this file holds the results of a batch, and is deleted with them (jobs.keep_results)";
         return Err(Rejection::new(StatusCode::CONFLICT, "FILE_OF_BATCH", text));
     }
     let document = found(service, Kind::File, id).await?;
@@ -241,5 +240,5 @@ async fn position_of(service: &JobService, kind: Kind, id: JobId) -> Result<Posi
 }
 
 pub(super) fn unknown_after() -> Rejection {
-    Rejection::bad_request("after is the id of none of these: begin the list anew")
+    Rejection::bad_request("after is not an id in this list: start from the first page")
 }

@@ -141,8 +141,8 @@ impl Jobs {
         {
             keeper.let_go();
             tracing::warn!(
-                "jobs.engine names nobody any more: jobs are on this machine's disk alone, and those run that waited for the \
-                 servers"
+                "jobs.engine is now empty: job replication is off, and jobs that waited for its servers now \
+                 run"
             );
         }
         if !self.keeper.initialized()

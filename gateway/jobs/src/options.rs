@@ -103,7 +103,7 @@ impl JobHeaders {
 pub(super) fn moment(what: &str, text: &str) -> Result<UnixMs, Rejection> {
     let seconds = text.parse::<u32>().ok().map(|seconds| u64::from(seconds) * 1000);
     seconds.or_else(|| rfc3339::parse(text)).ok_or_else(|| {
-        Rejection::bad_request(format!("{what} must be a moment, for example 2026-12-24T06:00:00Z"))
+        Rejection::bad_request(format!("{what} must be a timestamp, for example 2026-12-24T06:00:00Z"))
     })
 }
 
@@ -116,7 +116,8 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
     let text = value.to_str().unwrap_or_default().trim();
     let text = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
     if text.is_empty() || text.len() > KEY_BYTES_MAX {
-        let text = format!("Idempotency-Key must be a text of 1 to {KEY_BYTES_MAX} visible ASCII characters");
+        let text =
+            format!("Idempotency-Key must be a string of 1 to {KEY_BYTES_MAX} visible ASCII characters");
         return Err(Rejection::bad_request(text));
     }
     Ok(Some(text.to_owned()))
@@ -150,9 +151,9 @@ pub(super) fn duration(what: &str, text: &str) -> Result<Duration, Rejection> {
         }
         Some(sum)
     };
-    read()
-        .filter(|time| !time.is_zero())
-        .ok_or_else(|| Rejection::bad_request(format!("{what} must be a time, for example 90s, 6m or 1h30m")))
+    read().filter(|time| !time.is_zero()).ok_or_else(|| {
+        Rejection::bad_request(format!("{what} must be a duration, for example 90s, 6m or 1h30m"))
+    })
 }
 
 /// Headers that the answer of a request depends on. None of them says who asks.

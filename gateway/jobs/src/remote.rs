@@ -131,10 +131,10 @@ pub async fn answer(
     jobs: Option<&Arc<Jobs>>,
     request: JobsRequest,
 ) -> Result<(JobsAnswer, Bytes), Fault> {
-    let owner = Owner::from_bytes(&request.owner).ok_or_else(|| invalid("owner: it is none"))?;
+    let owner = Owner::from_bytes(&request.owner).ok_or_else(|| invalid("owner: invalid value"))?;
     let who = Who::Internal { owner, is_operator: request.operator };
     let service = JobService { is_forwarded: true, ..JobService::new(gateway, jobs, &Caller::internal(who)) };
-    let unknown = || invalid("target: it is no request that a gateway forwards");
+    let unknown = || invalid("target: it is not a request that a gateway forwards");
     let (method, uri) =
         request.method.parse().ok().zip(request.target.parse::<Uri>().ok()).ok_or_else(unknown)?;
     let Ok(Endpoint::Jobs(action)) = Route::find(&method, uri.path()).map(|route| route.operation.endpoint)

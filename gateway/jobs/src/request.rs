@@ -254,7 +254,7 @@ pub(super) fn position(text: &str) -> Option<Position> {
 }
 
 fn cursor(parameters: Parameters<'_>) -> Result<Option<Position>, Rejection> {
-    let invalid = || Rejection::bad_request("cursor is none: take it from `next` of the list before");
+    let invalid = || Rejection::bad_request("cursor is invalid: take it from `next` of the previous page");
     parameters("cursor").map(|cursor| position(&cursor).ok_or_else(invalid)).transpose()
 }
 

@@ -64,14 +64,15 @@ pub async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) {
     if let Some(keeper) = jobs.keeper.get()
         && let Err(error) = keeper.hold().await
     {
-        tracing::error!(%error, "jobs may run that others have taken over: their store fails");
+        tracing::error!(%error, "jobs that other members took over may run here too: the job store is \
+                                 failing");
     }
     let work =
         JobRuns { gateway: Arc::clone(&gateway), jobs: Arc::clone(&jobs), router, running: Arc::default() };
     let runner = match Runner::new(Arc::clone(&jobs.store), Arc::new(work)) {
         Ok(runner) => runner,
         Err(error) => {
-            return tracing::error!(%error, "jobs are taken and not run: there is no thread for them");
+            return tracing::error!(%error, "jobs are accepted but not run: their thread cannot start");
         }
     };
     let (stop, stopped) = watch::channel(false);
@@ -93,7 +94,8 @@ pub async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) {
     tokio::select! {
         () = webhook::tell(&gateway.shared, &jobs) => {}
         () = runner.run(stopped) => {}
-        () = out_of_time => tracing::warn!("jobs still ran at the end of drain_within: they run again after the next start"),
+        () = out_of_time => tracing::warn!("jobs were still running after drain_within: they run again after \
+                                            the next start"),
         () = revocations => {}
         () = jobs.brokers.run(&jobs.store, &gateway.leaving) => {}
         () = copied => {}
@@ -108,7 +110,8 @@ async fn cancel_revoked(gateway: &Gateway, jobs: &Jobs) {
     let owners = match jobs.store.owners().await {
         Ok(owners) => owners,
         Err(error) => {
-            return tracing::warn!(%error, "jobs of revoked keys may wait still: their store does not answer");
+            return tracing::warn!(%error, "jobs of revoked keys may still be queued: the job store does not \
+                                           respond");
         }
     };
     for owner in owners {
@@ -121,7 +124,8 @@ async fn cancel_revoked(gateway: &Gateway, jobs: &Jobs) {
                 tracing::info!(count, "jobs of an API key that is not valid any more were cancelled");
             }
             Err(error) => {
-                tracing::warn!(%error, "jobs of a revoked key wait still: their store does not answer");
+                tracing::warn!(%error, "jobs of a revoked key are still queued: the job store does not \
+                                        respond");
             }
         }
     }

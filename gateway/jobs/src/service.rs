@@ -208,7 +208,7 @@ pub(super) fn output(
         return as_it_was(service.shared(), answer);
     }
     let reason = job.attempts.last().map_or("its owner cancelled it", |last| last.reason.as_str());
-    let text = format!("this job has no answer, it is {}: {reason}", status(job.status));
+    let text = format!("this job has no response, it is {}: {reason}", status(job.status));
     Err(Rejection::new(StatusCode::CONFLICT, "JOB_HAS_NO_ANSWER", text))
 }
 
@@ -242,6 +242,6 @@ async fn find(service: &JobService, jobs: &Jobs, id: JobId) -> Result<Job, Rejec
 
 /// One text for what is deleted and for what is somebody else's: whoever guesses learns nothing.
 pub(super) fn gone() -> Rejection {
-    let text = "there is no such job any more: its time was over (expires_at), or it is not one of yours";
+    let text = "there is no such job any more: it has expired (expires_at), or it is not one of yours";
     Rejection::new(StatusCode::GONE, "JOB_GONE", text)
 }

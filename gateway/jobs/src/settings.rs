@@ -106,7 +106,8 @@ fn check_members(members: &[String]) -> Result<(), String> {
     let why = match members.len() {
         0 | 1 | 3 | 5 if !members.iter().enumerate().any(is_twice) => return Ok(()),
         2 => {
-            "two members cannot outvote a failure: name a third one, which may be any PC and needs no models"
+            "two members have no majority if one fails: name a third one, which may be any PC and needs no \
+             models"
         }
         0 | 1 | 3 | 5 => "it names a member twice",
         _ => "name one, three or five members",

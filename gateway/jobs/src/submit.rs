@@ -124,7 +124,8 @@ fn location(job: &Job) -> (http::HeaderName, HeaderValue) {
 fn begin<'a>(caller: &Caller, jobs: &'a Jobs, key: Option<&str>) -> Result<Option<Storing<'a>>, Rejection> {
     let Some(key) = key else { return Ok(None) };
     jobs.begin(caller.owner(), key).map(Some).ok_or_else(|| {
-        let text = "a request with this Idempotency-Key is being taken just now: send it again, and you get the same job";
+        let text = "a request with this Idempotency-Key is being submitted right now: send it again to get \
+                    the same job";
         Rejection::new(StatusCode::CONFLICT, "REQUEST_IN_PROGRESS", text).retry_in(Duration::from_secs(1))
     })
 }
@@ -159,7 +160,8 @@ fn webhook(
     let Some(url) = url else { return Ok(None) };
     webhook::check(&url, jobs)?;
     if let Some(unknown) = events.into_iter().flatten().find(|event| !EVENTS.contains(&event.as_str())) {
-        let text = format!("webhook_events_filter: {unknown:?} is no event: there are start and completed");
+        let text =
+            format!("webhook_events_filter: {unknown:?} is not an event: there are start and completed");
         return Err(Rejection::bad_request(text));
     }
     let wants = |event: &str| events.is_none_or(|events| events.iter().any(|one| one == event));
@@ -188,7 +190,7 @@ pub(super) fn refused(error: StoreError) -> Rejection {
     match error {
         StoreError::Full(why) => {
             let text = format!(
-                "there is no room for another job: {why}; the same request without Prefer: respond-async is served"
+                "the job store is full: {why}; the same request without Prefer: respond-async is served"
             );
             unavailable("STORE_FULL", text)
         }
@@ -197,12 +199,13 @@ pub(super) fn refused(error: StoreError) -> Rejection {
         }
         StoreError::Unavailable(why) => {
             let text = format!(
-                "no copy of the job can be kept: {why}; the same request without Prefer: respond-async is served"
+                "the job cannot be replicated: {why}; the same request without Prefer: respond-async is \
+                 served"
             );
             Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "COPIES_UNAVAILABLE", text).retry_in(COPIES_RETRY)
         }
         broken @ (StoreError::Stale { .. } | StoreError::Broken(_)) => {
-            tracing::error!(error = %broken, "the store of jobs fails");
+            tracing::error!(error = %broken, "the job store is failing");
             unavailable("STORE_BROKEN", broken.to_string())
         }
     }
@@ -236,7 +239,7 @@ impl<'a> Probe<'a> {
     fn model(&self) -> Result<&str, Rejection> {
         self.model.as_deref().ok_or_else(|| {
             Rejection::bad_request(
-                "the body is no JSON object that names a `model`: without one, no job can be made of it",
+                "the body is not a JSON object that names a `model`: without one, no job can be made of it",
             )
         })
     }
@@ -354,12 +357,13 @@ pub(super) fn part(scope: &Scope, url: &str, body: &RawValue) -> Result<NewJob, 
 
 /// A request for one of the routes that run models.
 fn by_path(scope: &Scope, url: &str, body: Option<&RawValue>) -> Result<JobSpec, Rejection> {
-    let uri: http::Uri =
-        url.parse().map_err(|_| Rejection::bad_request("`url` is no path, such as /v2/models/add/infer"))?;
+    let uri: http::Uri = url
+        .parse()
+        .map_err(|_| Rejection::bad_request("`url` must be a path, such as /v2/models/add/infer"))?;
     let route = Route::find(&Method::POST, uri.path()).ok().filter(|route| route.operation.runs_model());
     let route = route.ok_or_else(|| {
         Rejection::bad_request(
-            "`url` is no path that runs a model: POST /v2/models/add/infer is one, without host",
+            "`url` is not a path that runs a model: POST /v2/models/add/infer is one, without host",
         )
     })?;
     let body =
@@ -419,7 +423,8 @@ fn image(
     };
     read().map(Some).ok_or_else(|| {
         Rejection::bad_request(
-            "input.image must be a data URI, such as data:image/png;base64,…, or a file that was handed in to /v1/files",
+            "input.image must be a data URI, such as data:image/png;base64,…, or a file that was uploaded to \
+             /v1/files",
         )
     })
 }
@@ -447,10 +452,10 @@ pub(super) async fn submit(
 ) -> Result<HttpResponse, Rejection> {
     let (jobs, caller) = (service.local()?, &service.caller);
     let create: Create = serde_json::from_slice(json)
-        .map_err(|error| encoding::or_encoding(json, invalid(format!("the body is no job: {error}"))))?;
+        .map_err(|error| encoding::or_encoding(json, invalid(format!("the body is not a job: {error}"))))?;
     let own = create.idempotency_key.clone();
     if own.as_ref().is_some_and(|key| key.is_empty() || KEY_BYTES_MAX < key.len()) {
-        let text = format!("idempotency_key must be a text of 1 to {KEY_BYTES_MAX} bytes");
+        let text = format!("idempotency_key must be a string of 1 to {KEY_BYTES_MAX} bytes");
         return Err(Rejection::bad_request(text));
     }
     let key = own.or(headers.idempotency_key);

@@ -76,7 +76,7 @@ impl Secret {
 /// # Errors
 /// It is no URL that can be called, or its host is not listed.
 fn allowed_url(url: &str, hosts: &[String]) -> Result<Url, String> {
-    let url = Url::parse(url).map_err(|_| "it is no URL such as http://mes.lan/done")?;
+    let url = Url::parse(url).map_err(|_| "it must be a URL such as http://mes.lan/done")?;
     if !matches!(url.scheme(), "http" | "https") {
         return Err("it must begin with http:// or https://".to_owned());
     }
@@ -89,9 +89,7 @@ fn allowed_url(url: &str, hosts: &[String]) -> Result<Url, String> {
         .iter()
         .any(|listed| listed.eq_ignore_ascii_case(host) || listed.eq_ignore_ascii_case(&with_port))
     {
-        return Err(format!(
-            "{with_port} is not among the hosts that may be told of jobs (jobs.webhook_hosts)"
-        ));
+        return Err(format!("{with_port} is not an allowed webhook host (jobs.webhook_hosts)"));
     }
     Ok(url)
 }
@@ -141,7 +139,7 @@ pub(super) async fn tell(shared: &Shared, jobs: &Jobs) {
                     due.min(LOOK_MAX)
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "webhooks wait: the store of jobs does not answer");
+                    tracing::warn!(%error, "webhooks wait: the job store does not respond");
                     LOOK_MAX
                 }
             };
@@ -205,7 +203,7 @@ async fn one(shared: &Shared, jobs: &Jobs, notice: &Notice) {
         }
         Delivery::No { why, again_in } => {
             let pause = PAUSES_S.get(*attempt as usize - 1).map(|seconds| Duration::from_secs(*seconds));
-            tracing::warn!(job = %job.id, url, attempt, why, "a webhook was not taken");
+            tracing::warn!(job = %job.id, url, attempt, why, "a webhook was not delivered");
             // Without the path and the query, which can hold a client's secret.
             jobs.webhook_failures().failed(
                 receiver(url),
@@ -218,7 +216,7 @@ async fn one(shared: &Shared, jobs: &Jobs, notice: &Notice) {
         }
     };
     if let Err(error) = jobs.store.settle(*id, again_at).await {
-        tracing::warn!(job = %job.id, %error, "a webhook may be sent twice: the store of jobs does not answer");
+        tracing::warn!(job = %job.id, %error, "a webhook may be sent twice: the job store does not respond");
     }
 }
 
@@ -259,12 +257,12 @@ fn judge(response: &Response<()>) -> Delivery {
         StatusCode::GONE => Delivery::Never,
         status if status.is_redirection() => {
             let why = format!(
-                "it answered {status}, and no redirect is followed: name the address that it leads to"
+                "it responded with {status}, and no redirect is followed: name the address that it leads to"
             );
             Delivery::No { why, again_in: None }
         }
         status => Delivery::No {
-            why: format!("it answered {status}"),
+            why: format!("it responded with {status}"),
             again_in: lineside_http::retry_after(response.headers()),
         },
     }

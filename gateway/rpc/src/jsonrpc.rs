@@ -160,14 +160,14 @@ fn read<'a>(entry: &'a RawValue) -> Entry<'a> {
     let is_object = entry.get().starts_with('{');
     let members: Members<'_> = match serde_json::from_str(entry.get()) {
         Ok(members) if is_object => members,
-        _ => return Err((invalid("a request is an object, with each member at most once"), None)),
+        _ => return Err((invalid("a request is an object, with each field at most once"), None)),
     };
     let id = match members.id {
         Some(id)
             if !id.get().starts_with(['"', '-', 'n'])
                 && !id.get().starts_with(|c: char| c.is_ascii_digit()) =>
         {
-            return Err((invalid("the id must be text, a number or null"), None));
+            return Err((invalid("the id must be a string, a number or null"), None));
         }
         Some(id) if id.get().len() > ID_BYTES_MAX => {
             let text = format!("the id has {} bytes: use at most {ID_BYTES_MAX}", id.get().len());
@@ -179,13 +179,13 @@ fn read<'a>(entry: &'a RawValue) -> Entry<'a> {
         member.and_then(|raw| serde_json::from_str::<Text<'a>>(raw.get()).ok()).map(|text| text.0)
     };
     if text(members.jsonrpc).as_deref() != Some("2.0") {
-        return Err((invalid("the member jsonrpc must be \"2.0\""), id));
+        return Err((invalid("the field jsonrpc must be \"2.0\""), id));
     }
     let Some(method) = text(members.method) else {
-        return Err((invalid("the member method must be text"), id));
+        return Err((invalid("the field method must be a string"), id));
     };
     if members.params.is_some_and(|params| !params.get().starts_with(['{', '['])) {
-        return Err((invalid("the member params must be an object or an array"), id));
+        return Err((invalid("the field params must be an object or an array"), id));
     }
     Ok(Call { method, params: members.params, id })
 }

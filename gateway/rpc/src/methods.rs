@@ -306,7 +306,8 @@ fn kept(shared: &Shared, caller: &Caller, id: &str) -> Result<KeptRequest, Fault
         route.as_ref().and_then(Route::model).map_or(!caller.is_scoped(), |model| caller.sees_model(model))
     };
     let picture = shared.recent.picture(id, is_visible).ok_or_else(|| {
-        let text = "params: id: the picture of this request is not kept here: the setting gateway.recent says how many are";
+        let text = "params: id: the image of this request is not kept here: the setting gateway.recent says \
+                    how many are";
         Fault::new(FaultCode::InvalidParams, text)
     })?;
     let answer = RawValue::from_string(picture.answer).expect("it was written as JSON");

@@ -170,7 +170,7 @@ fn begin(shard: &Shard, model: &ModelName, call: &mut Incoming) -> Result<(Logge
     let mut context = std::mem::take(&mut call.context);
     if context.affinity.as_ref().is_some_and(|key| key.len() > AFFINITY_BYTES_MAX) {
         return Err(invalid(format!(
-            "the affinity of a call is a text of at most {AFFINITY_BYTES_MAX} bytes"
+            "the affinity of a call is a string of at most {AFFINITY_BYTES_MAX} bytes"
         )));
     }
     // It has no id but that of its trace.

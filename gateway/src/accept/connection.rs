@@ -166,7 +166,7 @@ pub(super) async fn serve(accepted: AcceptedConn) {
             tracing::debug!(%address, "a client spoke TLS, and there is no HTTPS here");
         }
         (Some(_), _) if tls_only => {
-            let text = "this gateway takes only HTTPS: write https:// in the place of http://";
+            let text = "this gateway takes only HTTPS: write https:// instead of http://";
             turn_away(accepted.stream, &Rejection::bad_request(text)).await;
         }
         (Some(Opening::Http1), _) => {

@@ -40,7 +40,7 @@ pub(crate) fn check(head: &Parts, guard: &ConnGuard) -> Result<(), Rejection> {
     let host = Authority::try_from(host.as_bytes())
         .ok()
         .filter(|host| !host.as_str().contains('@'))
-        .ok_or_else(|| Rejection::bad_request("the Host header is no host name or address"))?;
+        .ok_or_else(|| Rejection::bad_request("the Host header is not a host name or address"))?;
     match head.uri.authority() {
         Some(authority) if *authority != host => {
             Err(Rejection::bad_request("the Host header and the request's own URI name different hosts"))
@@ -63,7 +63,8 @@ fn check_transfer_encoding(head: &Parts, guard: &ConnGuard) -> Result<(), Reject
         // Fewer lines than headers are only the end of a head, whose beginning came before its turn.
         if names(raw).count() < head.headers.len() {
             return Err(Rejection::bad_request(
-                "a chunked request was sent before the last answer was read: wait for it, or send Content-Length",
+                "a chunked request was sent before the last response was read: wait for it, or send \
+                 Content-Length",
             ));
         }
         Ok(())

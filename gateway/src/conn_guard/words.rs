@@ -13,13 +13,12 @@ pub(super) fn own_words(written: &[u8]) -> Option<Bytes> {
     let (status, text) = match status.get(..2)? {
         b"31" => (
             StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-            "the head of the request is too large: at most 64 headers and 32 KiB are allowed",
+            "the request headers are too large: at most 64 headers and 32 KiB are allowed",
         ),
         b"14" => (StatusCode::URI_TOO_LONG, "the path of the request is too long"),
         b"00" => (
             StatusCode::BAD_REQUEST,
-            "the head of the request is not valid HTTP/1.1: check its first line, its headers and its \
-             Content-Length",
+            "the request is not valid HTTP/1.1: check its first line, its headers and its Content-Length",
         ),
         _ => return None,
     };
@@ -53,7 +52,10 @@ mod tests {
             b"HTTP/1.1 431 Request Header Fields Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
         let words = own_words(refused).expect("a refusal");
         let text = std::str::from_utf8(&words).expect("text");
-        assert!(text.starts_with("HTTP/1.1 431 ") && text.contains("\"error\":\"the head"), "{text}");
+        assert!(
+            text.starts_with("HTTP/1.1 431 ") && text.contains("\"error\":\"the request headers"),
+            "{text}"
+        );
         let length: usize = text
             .split("content-length: ")
             .nth(1)

@@ -88,9 +88,9 @@ async fn what_cannot_be_unpacked_is_refused_in_words() {
     for (encoding, body, status, words) in [
         ("gzip", plain.clone().into_bytes(), 400, "damaged"),
         ("deflate", plain.clone().into_bytes(), 400, "damaged"),
-        ("gzip", whole[..whole.len() - 3].to_vec(), 400, "ends before its end"),
-        ("gzip", [&whole[..], b"rest"].concat(), 400, "body of the request"),
-        ("deflate", [&zlib(plain.as_bytes())[..], b"rest"].concat(), 400, "comes after the end"),
+        ("gzip", whole[..whole.len() - 3].to_vec(), 400, "truncated"),
+        ("gzip", [&whole[..], b"rest"].concat(), 400, "request body"),
+        ("deflate", [&zlib(plain.as_bytes())[..], b"rest"].concat(), 400, "trailing data"),
         ("br", whole.clone(), 415, "gzip or deflate"),
         ("gzip, gzip", gzip(&whole), 415, "more than once"),
     ] {

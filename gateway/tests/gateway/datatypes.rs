@@ -137,7 +137,7 @@ async fn bytes_that_are_no_text_need_a_form_that_holds_them() {
     let tensor = bytes_tensor([&b"\xff\0"[..]]).unwrap();
     let input = json!({"name": "x", "shape": [1], "datatype": "BYTES", "encoding": "base64", "data": base64(&tensor)});
     let words = caller.post(ECHO, json!({"inputs": [input]}).to_string()).await.error(400);
-    assert!(words.contains("holds bytes that are no text") && words.contains("base64"), "{words}");
+    assert!(words.contains("holds non-UTF-8 data") && words.contains("base64"), "{words}");
     let reply = caller.post(ECHO, json!({"inputs": [input], "encoding": "base64"}).to_string()).await;
     assert_eq!(reply.json()["outputs"][0]["data"], base64(&tensor));
 }

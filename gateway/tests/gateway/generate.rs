@@ -112,10 +112,10 @@ async fn a_request_that_the_model_does_not_understand_is_told_what_it_takes() {
         ("add", r#"{"a":[1,2,3],"b":[1,2]}"#, 400, "takes the shape [-1, 2]"),
         ("add", r#"{"a":"x","b":[1,2]}"#, 400, "takes the shape"),
         ("add", r#"{"a":[1,"x"],"b":[1,2]}"#, 400, "element 1 is \"x\""),
-        ("add", r#"{"a":[1,2],"b":[1,2],"note":{}}"#, 400, "use text, a number"),
-        ("add", "", 400, "no generate request"),
+        ("add", r#"{"a":[1,2],"b":[1,2],"note":{}}"#, 400, "use a string, a number"),
+        ("add", "", 400, "not a generate request"),
         ("add", "[]", 400, "expected an object"),
-        ("half-in", r#"{"x":1}"#, 400, "no form in JSON"),
+        ("half-in", r#"{"x":1}"#, 400, "cannot be represented in JSON"),
         ("paint", r#"{"a":[1,2]}"#, 404, "Request for unknown model"),
         ("nan", "{}", 404, "Request for unknown model"),
     ] {

@@ -90,7 +90,7 @@ async fn what_is_no_request_for_a_text_is_refused_in_words() {
     let gate = gate();
     let mut caller = gate.caller().await;
     for (path, body, status, words) in [
-        ("/v1/chat/completions", chat("x", &json!({"model": "add"})), 400, "add is no language model"),
+        ("/v1/chat/completions", chat("x", &json!({"model": "add"})), 400, "add is not a language model"),
         ("/v1/chat/completions", chat("x", &json!({"model": "sing"})), 404, "sing"),
         ("/v1/chat/completions", chat("x", &json!({"n": 100})), 400, "from 1 to 8"),
         ("/v1/chat/completions", chat("x", &json!({"top_logprobs": 3})), 400, "logprobs: true"),

@@ -33,8 +33,8 @@ async fn a_head_that_two_readers_could_read_in_two_ways_is_refused() {
         (format!("{infer}Host: x\r\nTransfer-Encoding: gzip\r\n\r\n"), "not valid HTTP"),
         (format!("{infer}Content-Length: 0\r\n\r\n"), "Host header is missing"),
         (format!("{infer}Host: x\r\nHost: y\r\nContent-Length: 0\r\n\r\n"), "two Host"),
-        (format!("{infer}Host: a b\r\nContent-Length: 0\r\n\r\n"), "no host name"),
-        (format!("{infer}Host: user@x\r\nContent-Length: 0\r\n\r\n"), "no host name"),
+        (format!("{infer}Host: a b\r\nContent-Length: 0\r\n\r\n"), "not a host name"),
+        (format!("{infer}Host: user@x\r\nContent-Length: 0\r\n\r\n"), "not a host name"),
         ("GET http://other/v2 HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(), "different hosts"),
         ("GET /v2 HTTP/1.1\r\nHost : x\r\n\r\n".to_owned(), "not valid HTTP"),
         (format!("{infer}Host: x\r\nContent-Length: +4\r\n\r\ntext"), "not valid HTTP"),
@@ -173,7 +173,7 @@ async fn a_body_that_stops_is_told_so_and_holds_no_place() {
     stalled.write("POST /v2/models/echo/infer HTTP/1.1\r\nHost: x\r\nContent-Length: 500\r\n\r\n{").await;
     assert_eq!(gate.caller().await.post("/v2/models/echo/infer", REQUEST).await.status, 200);
     let reply = stalled.reply().await;
-    assert!(reply.error(408).contains("stopped for 150ms"));
+    assert!(reply.error(408).contains("stalled for 150ms"));
     assert_eq!(reply.header("connection"), Some("close"));
     // A client that dies in the middle of its body leaves nothing behind.
     let mut gone = gate.caller().await;

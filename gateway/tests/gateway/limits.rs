@@ -267,7 +267,7 @@ async fn bodies_have_a_bound_together_and_connections_too() {
     first.send(SLOW, &[], &large).await;
     eventually("its body is held", async || gate.line.waiting.load(Ordering::SeqCst) == 1).await;
     let mut second = gate.caller().await;
-    assert!(second.post(ECHO, &large).await.error(503).contains("as many bytes"));
+    assert!(second.post(ECHO, &large).await.error(503).contains("memory budget"));
     // That answer closes its connection, because the rest of its body was left unread.
     second.closed().await;
     drop(second);
@@ -307,7 +307,7 @@ async fn tensors_made_out_of_json_count_like_bodies() {
         format!(r#"{{"inputs":[{{"name":"x","shape":[200000],"datatype":"{datatype}","data":[{data}]}}]}}"#)
     };
     let mut caller = gate.caller().await;
-    assert!(caller.post(ECHO, ask("FP64")).await.error(503).contains("as many bytes"));
+    assert!(caller.post(ECHO, ask("FP64")).await.error(503).contains("memory budget"));
     assert_eq!(caller.post(ECHO, ask("UINT8")).await.status, 200);
 }
 

@@ -234,7 +234,7 @@ async fn a_failed_call_becomes_the_status_that_its_client_should_act_on() {
     assert_eq!(busy.header("retry-after"), Some("2"));
 
     let lost = ask("lost").await;
-    assert!(lost.error(502).contains("after 3 tries"));
+    assert!(lost.error(502).contains("after 3 attempts"));
     assert_eq!(lost.json()["executed"], "maybe");
     assert_eq!(lost.header("x-lineside-node"), Some(WELD.to_string().as_str()));
     assert_eq!((lost.header("x-lineside-attempts"), lost.header("retry-after")), (Some("3"), None));
@@ -250,7 +250,7 @@ async fn a_failed_call_becomes_the_status_that_its_client_should_act_on() {
 async fn what_json_cannot_hold_is_an_error_that_names_the_way_out() {
     let gate = Gate::open();
     let mut caller = gate.caller().await;
-    for (model, problem) in [("nan", "NaN"), ("half", "without a form in JSON")] {
+    for (model, problem) in [("nan", "NaN"), ("half", "that JSON cannot represent")] {
         let path = format!("/v2/models/{model}/infer");
         let reply = caller.post(&path, r#"{"inputs":[]}"#).await;
         let words = reply.error(400);

@@ -64,7 +64,7 @@ async fn a_name_that_its_owner_leads_to_the_gateway_works_only_once_it_is_allowe
     let mut caller = gate.caller().await;
     let rebound = post("/rpc", "press.example.com:8080", "Origin: http://press.example.com:8080\r\n");
     caller.write(rebound.clone()).await;
-    assert!(caller.reply().await.error(403).contains("anybody could have made"));
+    assert!(caller.reply().await.error(403).contains("DNS rebinding"));
     let allowed_origins = vec!["press.example.com".to_owned()];
     gate.shared.reload(GatewayConfig { allowed_origins, ..config() });
     caller.write(rebound).await;

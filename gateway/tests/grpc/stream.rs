@@ -187,7 +187,7 @@ async fn a_stream_ends_at_the_time_that_its_client_gave_it() {
     let ended = async {
         loop {
             match talk.answers.message().await {
-                Ok(Some(answer)) => assert!(answer.error_message.contains("deadline"), "{answer:?}"),
+                Ok(Some(answer)) => assert!(answer.error_message.contains("timeout"), "{answer:?}"),
                 Ok(None) => panic!("an end without a status"),
                 Err(status) => return status.code(),
             }

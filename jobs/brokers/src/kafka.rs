@@ -92,7 +92,7 @@ pub(crate) async fn connect(config: &BrokerConfig, member: &Member) -> Result<Co
         Ok::<_, Lost>((Arc::new(consumer), producer))
     };
     let begun = timeout(CONNECT_WITHIN, begin).await;
-    let (consumer, producer) = begun.map_err(|_| Lost("it does not answer in time".to_owned()))??;
+    let (consumer, producer) = begun.map_err(|_| Lost("it does not respond in time".to_owned()))??;
     let (found, messages) = mpsc::channel(1);
     let (stored, done) = mpsc::channel(DONE_MAX);
     let mut reader = JoinSet::new();
@@ -160,11 +160,11 @@ async fn watch(consumer: Arc<Consumer>, topic: String) -> Lost {
         sleep(LOOK).await;
         match timeout(CONNECT_WITHIN, consumer.fetch_metadata(Some(&topic))).await {
             Ok(Ok(told)) if told.topics.is_empty() => {
-                return Lost(format!("it has no topic {topic}, and lets this member make none"));
+                return Lost(format!("it has no topic {topic}, and does not let this member create it"));
             }
             Ok(Ok(_)) => {}
             Ok(Err(error)) => return lost(error),
-            Err(_) => return lost("it does not answer any more"),
+            Err(_) => return lost("it does not respond any more"),
         }
     }
 }
@@ -255,7 +255,7 @@ impl Link for Kafka {
         };
         // It would come back as a request, and so on.
         if address.topic == self.requests {
-            return Ok(Delivery::Impossible("the answer was to go where requests come from".to_owned()));
+            return Ok(Delivery::Impossible("the response would go to the request topic".to_owned()));
         }
         let whole = answer.clone().up_to(MESSAGE_BYTES_MAX);
         let mut sent = self.producer.send(address.record(&whole)).await;

@@ -117,7 +117,7 @@ async fn keep<L: Link>(desk: &Desk<'_>, connect: impl AsyncFn() -> Result<Connec
             }
             Err(lost) => lost,
         };
-        tracing::warn!(broker = name, url = desk.config.url, why = %lost, "the broker does not answer: it is tried again");
+        tracing::warn!(broker = name, url = desk.config.url, why = %lost, "the broker does not respond: retrying");
         desk.standing.lost(lost.0);
         pauses.wait().await;
     }

@@ -98,11 +98,11 @@ impl Topics {
         let address: Address = serde_json::from_str(kept).map_err(|error| error.to_string())?;
         let Address { topic, .. } = &address;
         if topic.is_empty() || topic.contains(['+', '#', '\0']) || topic.starts_with('$') {
-            return Err(format!("{topic:?} is no topic that something can be sent to"));
+            return Err(format!("{topic:?} is not a valid topic to publish to"));
         }
         // It would come back as a request, and so on.
         if *topic == self.requests {
-            return Err("the answer was to go where requests come from".to_owned());
+            return Err("the response would go to the request topic".to_owned());
         }
         Ok(address)
     }
@@ -207,7 +207,7 @@ async fn begun(
             Ok(Ok(bytes_max)) => bytes_max,
             // The reader ended, and says why.
             Ok(Err(_)) => pending().await,
-            Err(_) => return Err(Lost("it does not answer in time".to_owned())),
+            Err(_) => return Err(Lost("it does not respond in time".to_owned())),
         };
         // No limit here: first may come what the broker kept for days.
         begin.await.map(|()| bytes_max)
@@ -216,7 +216,7 @@ async fn begun(
         biased;
         ended = reader.join_next() => {
             let why = ended.and_then(Result::ok);
-            Err(why.unwrap_or_else(|| Lost("a defect ended the connection; see the log".to_owned())))
+            Err(why.unwrap_or_else(|| Lost("an internal error closed the connection; see the log".to_owned())))
         }
         begun = begun => begun,
     }

@@ -54,7 +54,7 @@ pub(crate) struct Rabbit {
 pub(crate) async fn connect(config: &BrokerConfig) -> Result<Connection<Rabbit>, Lost> {
     let begun = timeout(CONNECT_WITHIN, begin(config)).await;
     let (connection, channel, consumer) =
-        begun.map_err(|_| Lost("it does not answer in time".to_owned()))??;
+        begun.map_err(|_| Lost("it does not respond in time".to_owned()))??;
     let (found, messages) = mpsc::channel(PREFETCH.into());
     let mut reader = JoinSet::new();
     reader.spawn(read(consumer, found));
@@ -186,7 +186,7 @@ impl Link for Rabbit {
             Confirmation::Ack(Some(_)) => Ok(Delivery::Nobody),
             // A queue that is full refuses it.
             Confirmation::Nack(_) => {
-                Ok(Delivery::Later("the queue for the answer takes nothing now".to_owned()))
+                Ok(Delivery::Later("the response queue accepts no messages now".to_owned()))
             }
             Confirmation::NotRequested => Err(Lost("it confirms nothing".to_owned())),
         }

@@ -53,8 +53,9 @@ pub(crate) async fn connect(config: &BrokerConfig, member: &Member) -> Result<Co
         let clients = (open(config, &mut reader).await?, open(config, &mut reader).await?);
         group.make(&clients.0).await.map(|()| clients)
     };
-    let (client, waiting) =
-        timeout(CONNECT_WITHIN, begin).await.map_err(|_| Lost("it does not answer in time".to_owned()))??;
+    let (client, waiting) = timeout(CONNECT_WITHIN, begin)
+        .await
+        .map_err(|_| Lost("it does not respond in time".to_owned()))??;
     let (found, messages) = mpsc::channel(1);
     let (stored, done) = mpsc::channel(DONE_MAX);
     let requests = group.stream.clone();
@@ -140,7 +141,7 @@ impl Link for Redis {
         };
         // It would come back as a request, and so on.
         if stream == self.requests {
-            return Ok(Delivery::Impossible("the answer was to go where requests come from".to_owned()));
+            return Ok(Delivery::Impossible("the response would go to the request stream".to_owned()));
         }
         let answer = answer.clone().up_to(MESSAGE_BYTES_MAX);
         let mut add = cmd("XADD");

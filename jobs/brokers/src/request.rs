@@ -50,12 +50,12 @@ pub(crate) struct Asked {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unfit {
     #[error(
-        "the message has {bytes} bytes, and {max} are the most here: send it {}, or a smaller one", way_of(.max)
+        "the message has {bytes} bytes, and the limit here is {max}: send it {}, or a smaller one", way_of(.max)
     )]
     TooLong { bytes: u64, max: usize },
-    #[error("the message is empty: send a picture, or JSON such as {{\"inputs\": […]}}")]
+    #[error("the message is empty: send an image, or JSON such as {{\"inputs\": […]}}")]
     Empty,
-    #[error("the message is no picture (JPEG, PNG, BMP, TIFF) and no JSON object: {0}")]
+    #[error("the message is neither an image (JPEG, PNG, BMP, TIFF) nor a JSON object: {0}")]
     Unknown(String),
 }
 
@@ -163,8 +163,8 @@ mod tests {
     fn what_is_no_request_is_told_why() {
         for (message, part) in [
             (&b""[..], "empty"),
-            (b"hello", "no JSON object"),
-            (b"[1, 2]", "no JSON object"),
+            (b"hello", "nor a JSON object"),
+            (b"[1, 2]", "nor a JSON object"),
             (b"{\"inputs\": [", "EOF"),
             (b"PK\x03\x04\0\0", "zero bytes"),
             (&[b' '; 101], "101 bytes"),

@@ -67,9 +67,11 @@ impl Server {
         if !self.is_secure {
             return Ok(None);
         }
-        let roots = config.ca_file.clone().or_else(system_roots).ok_or(
-            "this machine has no list of certificates that it trusts: install ca-certificates, or set ca_file",
-        )?;
+        let roots = config
+            .ca_file
+            .clone()
+            .or_else(system_roots)
+            .ok_or("this machine has no trusted CAs: install ca-certificates, or set ca_file")?;
         let config = outside_client_config(&roots);
         config.map(Some).map_err(|error| format!("{}: {error}", roots.display()))
     }
@@ -103,7 +105,7 @@ pub(crate) fn password(file: Option<&Path>) -> Result<String, String> {
     let Some(file) = file else { return Ok(String::new()) };
     let read = lineside_disk::read(file, PASSWORD_BYTES_MAX).map_err(|error| error.to_string());
     let read = read.and_then(|read| read.ok_or_else(|| "it is not there".to_owned()));
-    let text = read.and_then(|read| String::from_utf8(read).map_err(|_| "it is no text".to_owned()));
+    let text = read.and_then(|read| String::from_utf8(read).map_err(|_| "it is not UTF-8 text".to_owned()));
     text.map(|text| text.trim_end_matches(['\r', '\n']).to_owned())
         .map_err(|why| format!("password_file {}: {why}", file.display()))
 }

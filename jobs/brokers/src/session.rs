@@ -112,7 +112,8 @@ impl Answer {
         let bytes = self.body.len();
         let Some(job) = self.job.filter(|_| bytes > bytes_max) else { return self };
         let why = format!(
-            "the answer has {bytes} bytes, and the broker takes {bytes_max}: GET /v1/predictions/{job}/output has it"
+            "the response has {bytes} bytes, and the broker accepts {bytes_max}: GET \
+             /v1/predictions/{job}/output has it"
         );
         let document = json!({"error": why, "code": "LIMIT_EXCEEDED", "job": job.to_string()});
         Self { job: Some(job), status: 413, body: document.to_string().into() }
@@ -180,7 +181,7 @@ pub(crate) async fn run<L: Link>(connection: Connection<L>, desk: &Desk<'_>) -> 
         lost = take(&link, messages, desk) => lost,
         lost = give(&link, desk) => lost,
         Some(ended) = reader.join_next() => {
-            ended.unwrap_or_else(|_| Lost("a defect ended the connection; see the log".to_owned()))
+            ended.unwrap_or_else(|_| Lost("an internal error closed the connection; see the log".to_owned()))
         }
     }
 }
@@ -258,7 +259,7 @@ async fn one<L: Link>(
         }
         Err(unfit) => {
             desk.standing.refused.fetch_add(1, Relaxed);
-            tracing::warn!(broker = desk.config.name, why = %unfit, "a message is no request");
+            tracing::warn!(broker = desk.config.name, why = %unfit, "a message is not a request");
             let (status, body) = unfit.answer();
             (Verdict::Refused, Some(Answer { job: None, status, body }))
         }
@@ -349,7 +350,7 @@ async fn store(job: NewJob, desk: &Desk<'_>) -> Job {
             Err(error) => {
                 let why = format!("messages wait: {error}");
                 if desk.standing.hold_up(Some(&why)) {
-                    tracing::warn!(broker = desk.config.name, %error, "messages wait for the store of jobs");
+                    tracing::warn!(broker = desk.config.name, %error, "messages wait for the job store");
                 }
                 sleep(STORE_AGAIN).await;
             }
@@ -365,7 +366,7 @@ async fn run_again(job: Job, desk: &Desk<'_>) -> Job {
     match desk.store.retry(job.id, now()).await {
         Ok(again) => again.unwrap_or(job),
         Err(error) => {
-            tracing::warn!(job = %job.id, %error, "a job that was asked for again cannot run again");
+            tracing::warn!(job = %job.id, %error, "a resubmitted job cannot be retried");
             job
         }
     }
@@ -397,7 +398,7 @@ async fn give<L: Link>(link: &L, desk: &Desk<'_>) -> Lost {
                     next.unwrap_or(LOOK_MAX).clamp(LOOK, LOOK_MAX)
                 }
                 Err(error) => {
-                    tracing::warn!(broker = desk.config.name, %error, "answers wait for the store of jobs");
+                    tracing::warn!(broker = desk.config.name, %error, "responses wait for the job store");
                     STORE_AGAIN
                 }
             };
@@ -456,7 +457,8 @@ async fn settle(notice: &Notice, again_at: Option<UnixMs>, desk: &Desk<'_>) {
         results.settled(notice.id);
     }
     if let Err(error) = desk.store.settle(notice.id, again_at).await {
-        tracing::warn!(job = %notice.job.id, %error, "an answer may go out twice: the store of jobs does not answer");
+        tracing::warn!(job = %notice.job.id, %error, "a response may be sent twice: the job store does not \
+            respond");
     }
 }
 
@@ -474,13 +476,13 @@ fn count(delivery: &Delivery, answer: &Answer, desk: &Desk<'_>) {
             tracing::debug!(broker, job, "an answer went to nobody: nobody waits for it any more");
         }
         Delivery::Later(why) => {
-            desk.standing.undelivered(Some(&format!("an answer waits: {why}")));
-            tracing::warn!(broker, job, why, "an answer cannot go now");
+            desk.standing.undelivered(Some(&format!("a response waits: {why}")));
+            tracing::warn!(broker, job, why, "a response cannot be sent now");
         }
         Delivery::Impossible(why) => {
             desk.standing.unwanted.fetch_add(1, Relaxed);
             desk.standing.undelivered(None);
-            tracing::warn!(broker, job, why, "an answer can never go, and was dropped");
+            tracing::warn!(broker, job, why, "a response is undeliverable, and was dropped");
         }
     }
 }
@@ -490,7 +492,7 @@ pub(crate) async fn answer_of(job: &Job, desk: &Desk<'_>) -> Option<Answer> {
     let stored = match desk.store.answer(job.id).await {
         Ok(stored) => stored,
         Err(StoreError::Full(why) | StoreError::Broken(why) | StoreError::Unavailable(why)) => {
-            tracing::warn!(job = %job.id, why, "an answer cannot be read");
+            tracing::warn!(job = %job.id, why, "a response cannot be read");
             return None;
         }
         Err(StoreError::KeyReused(_) | StoreError::Stale { .. }) => None,
@@ -501,8 +503,8 @@ pub(crate) async fn answer_of(job: &Job, desk: &Desk<'_>) -> Option<Answer> {
         None => {
             let reason = match (job.status, job.attempts.last()) {
                 (_, Some(last)) => last.reason.as_str(),
-                (Status::Canceled, None) => "it was cancelled, or its time was over",
-                (_, None) => "it has no answer",
+                (Status::Canceled, None) => "it was cancelled, or timed out",
+                (_, None) => "it has no response",
             };
             let document = json!({"error": reason, "code": job.status.as_str(), "job": job.id.to_string()});
             Answer { job: id, status: 500, body: document.to_string().into() }

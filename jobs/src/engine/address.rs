@@ -158,7 +158,8 @@ pub fn check_servers(servers: &[String]) -> Result<(), String> {
     let addresses = servers.iter().map(|url| Address::of(url)).collect::<Result<Vec<_>, _>>()?;
     if addresses.len() == 2 {
         return Err(
-            "two servers cannot outvote a failure: name three (the third may be any PC), or one".to_owned()
+            "two servers have no majority if one fails: name three (the third may be any PC), or one"
+                .to_owned(),
         );
     }
     if addresses.windows(2).any(|two| two[0].user != two[1].user || two[0].is_secure != two[1].is_secure) {

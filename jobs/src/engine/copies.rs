@@ -461,7 +461,7 @@ impl Copies {
         let piece = |at: usize| {
             let key = format!("{}.{id}.{part}.{at}", T::KIND);
             async move {
-                let gone = || EngineError::Off("a piece of a long body is gone".to_owned());
+                let gone = || EngineError::Off("a chunk of a large body is missing".to_owned());
                 self.engine.read(key).await?.map(|record| record.value).ok_or_else(gone)
             }
         };

@@ -203,7 +203,7 @@ impl Keeper {
         loop {
             self.let_go.notified().await;
             while let Err(error) = self.store.let_run(now()).await {
-                warn!(%error, "jobs wait that were copied: their store fails");
+                warn!(%error, "replicated jobs wait: the job store is failing");
                 sleep(LOOK).await;
             }
         }
@@ -358,7 +358,7 @@ impl Keeper {
                 self.store.set_copy(job.id, (from, CopyState::Open), self.status().copies, now()).await?;
             }
             Next::HandInAgain => {
-                warn!(job = %id, "the servers have lost a job: it is handed in again");
+                warn!(job = %id, "the job replication servers have lost a job: it is submitted again");
                 self.store.set_copy(job.id, (from, CopyState::Put), 0, now()).await?;
             }
             Next::Wait => return Ok(false),

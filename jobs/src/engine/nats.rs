@@ -121,7 +121,7 @@ impl Nats {
         let is_off = link.config.is_none() || link.off_since.is_some_and(|since| since + PATIENCE <= now);
         if is_off || deadline <= now {
             let why = link.status.problem.clone();
-            let why = why.unwrap_or_else(|| "the servers that keep copies of jobs do not answer".to_owned());
+            let why = why.unwrap_or_else(|| "the job replication servers do not respond".to_owned());
             return Err(EngineError::Off(why));
         }
         Ok(link.handle.clone())
@@ -195,7 +195,7 @@ impl Nats {
                         return own.map(|(record, _)| record.revision).ok_or(EngineError::Conflict);
                     }
                     Err(error) if error.kind() == PublishErrorKind::MaxPayloadExceeded => {
-                        let why = "NATS takes no messages of 600 KiB: give max_payload its usual value (1MB)";
+                        let why = "NATS rejects messages of 600 KiB: give max_payload its usual value (1MB)";
                         return Err(EngineError::Off(why.to_owned()));
                     }
                     Err(error) => {
@@ -213,7 +213,7 @@ impl Nats {
 /// Why servers that answer do not take a message, for example because their disk is full.
 fn refusal(error: &PublishError) -> Option<EngineError> {
     let why = error.source()?.downcast_ref::<async_nats::jetstream::Error>()?;
-    Some(EngineError::Off(format!("the servers that keep copies of jobs refuse to store them: {why}")))
+    Some(EngineError::Off(format!("the job replication servers reject jobs: {why}")))
 }
 
 /// How it stands before the first connection.

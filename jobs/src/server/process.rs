@@ -63,7 +63,7 @@ pub(super) enum EndReason {
     #[error("{path} cannot be written: {source}", path = .path.display())]
     Directory { path: PathBuf, source: io::Error },
     /// Another one has the directory. Another try can help.
-    #[error("another nats-server still uses {path}: end it", path = .path.display())]
+    #[error("another nats-server still uses {path}: stop it", path = .path.display())]
     InUse { path: PathBuf },
     /// The launcher is missing.
     #[error("nats-server cannot be started without the program {LAUNCHER}: install util-linux")]
@@ -220,7 +220,7 @@ impl Files {
             .name("lineside-server".to_owned())
             .spawn(body)
             .map_err(EndReason::NotStarted)?;
-        files.await.unwrap_or_else(|_| Err(EndReason::NotStarted(io::Error::other("a defect"))))
+        files.await.unwrap_or_else(|_| Err(EndReason::NotStarted(io::Error::other("internal error"))))
     }
 
     /// Makes them, and the settings, as soon as no other server uses the directory.

@@ -127,7 +127,7 @@ fn first_usable(mut programs: impl Iterator<Item = PathBuf>) -> Option<PathBuf> 
     programs.find(|program| {
         let usable = program.is_file().then(|| check(program));
         if let Some(Err(why)) = &usable {
-            tracing::warn!(program = %program.display(), %why, "a nats-server is passed over");
+            tracing::warn!(program = %program.display(), %why, "a nats-server is skipped");
         }
         usable == Some(Ok(()))
     })
@@ -160,7 +160,7 @@ fn check(program: &Path) -> Result<(), String> {
 /// Whether `nats-server: v2.15.1` is new enough.
 fn check_version(said: &str) -> Result<(), String> {
     let version = said.trim().strip_prefix("nats-server: v");
-    let version = version.ok_or_else(|| format!("it is no nats-server: it says {:?}", last_line(said)))?;
+    let version = version.ok_or_else(|| format!("it is not a nats-server: it says {:?}", last_line(said)))?;
     let mut numbers = version.split(['.', '-']).map_while(|part| part.parse::<u32>().ok());
     let found = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
     if OLDEST <= found {
@@ -236,7 +236,7 @@ mod tests {
         assert_eq!(refused.why(), "it is version 2.11.11, which is too old: 2.12 or newer is needed");
         assert!(refused.remedy().contains(SERVER_VARIABLE));
         let other = program(home.path(), "other", "hello");
-        assert!(find_server_program(Some(&other)).unwrap_err().why().starts_with("it is no nats-server"));
+        assert!(find_server_program(Some(&other)).unwrap_err().why().starts_with("it is not a nats-server"));
         assert_eq!(
             find_server_program(Some(&home.path().join("none"))).unwrap_err().why(),
             "there is no such file"

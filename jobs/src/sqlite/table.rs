@@ -98,8 +98,8 @@ impl Table {
                 file::set_log_aside(path, &aside);
                 warn!(
                     %error, kept = %aside.display(),
-                    "the file with the jobs is damaged and was set aside; a new one is begun. `sqlite3 FILE .recover` \
-                     shows what can still be read"
+                    "the job database is damaged and was set aside; a new one is created. `sqlite3 FILE \
+                     .recover` shows what can still be read"
                 );
                 file::connect(path, now)?
             }

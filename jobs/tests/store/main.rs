@@ -86,7 +86,7 @@ async fn a_late_finisher_is_not_heard() {
     assert!(matches!(late, Err(StoreError::Stale { .. })), "{late:?}");
     assert!(!shelf.store.renew(stalled.ticket, 9 * LEASE).await.unwrap());
     assert_eq!(shelf.store.answer(second.job.id).await.unwrap(), Some(answer(b"second")));
-    assert_eq!(shelf.get(second.job.id).await.attempts[0].reason, "it was not heard of again");
+    assert_eq!(shelf.get(second.job.id).await.attempts[0].reason, "the lease of the attempt expired");
 }
 
 #[tokio::test]
@@ -269,10 +269,7 @@ async fn what_is_too_late_is_cancelled_and_what_is_over_is_deleted() {
     let late = shelf.submit(late).await;
     shelf.store.tidy(SECOND).await.unwrap();
     let cancelled = shelf.get(late.id).await;
-    assert_eq!(
-        (cancelled.status, cancelled.attempts[0].reason.as_str()),
-        (Status::Canceled, "its time was over")
-    );
+    assert_eq!((cancelled.status, cancelled.attempts[0].reason.as_str()), (Status::Canceled, "it timed out"));
 
     let expires_at = cancelled.expires_at.unwrap();
     assert_eq!(shelf.store.tidy(SECOND).await.unwrap(), Some(expires_at));

@@ -87,12 +87,13 @@ impl KnownModels {
         match disk::read(&file, BYTES_MAX) {
             Ok(None) => Self::default(),
             Ok(Some(bytes)) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-                tracing::warn!(file = %file.display(), %error, "what was known of models cannot be read: it is forgotten");
+                tracing::warn!(file = %file.display(), %error, "the saved model state cannot be read: it is \
+                    discarded");
                 drop(disk::set_aside(&file));
                 Self::default()
             }),
             Err(error) => {
-                tracing::warn!(file = %file.display(), %error, "what was known of models cannot be read");
+                tracing::warn!(file = %file.display(), %error, "the saved model state cannot be read");
                 Self::default()
             }
         }

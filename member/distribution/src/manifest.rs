@@ -36,7 +36,7 @@ pub enum InvalidManifest {
     #[error("there is no file of the version itself")]
     Empty,
     /// The number of pieces does not fit the length of a file.
-    #[error("the pieces of {0:?} do not fit its length")]
+    #[error("the chunks of {0:?} do not match its length")]
     Pieces(String),
     /// It is larger than what can be copied.
     #[error("it has more than {FILES_MAX} files, or more than {} GiB: copy it by hand", (PIECES_MAX as u64 * PIECE_BYTES as u64) >> 30)]

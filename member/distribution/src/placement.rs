@@ -51,7 +51,7 @@ impl Placement {
             Self::Chosen => "it is chosen",
             Self::NotNeeded => "enough other machines have it",
             Self::OtherFile => "a person put another file there under this version",
-            Self::OtherLabels => "its labels are others than the model's settings ask for",
+            Self::OtherLabels => "its labels do not match the model's settings",
             Self::NoMemory => "it has not enough memory for it",
         }
     }

@@ -67,7 +67,7 @@ impl Scaler {
     pub fn inherit(&mut self, asked: u16) {
         if !self.does_without && self.wanted < asked {
             self.wanted = asked;
-            "the machine that asked for them has left, and the others need them".clone_into(&mut self.reason);
+            "the machine that requested them has left, and the others need them".clone_into(&mut self.reason);
         }
     }
 
@@ -116,7 +116,7 @@ impl Scaler {
 /// Why a model needs another machine.
 fn busy(ModelLoad { machine, own, wait }: ModelLoad) -> Option<String> {
     if wait == Duration::MAX {
-        return Some("a machine had no room for some of its calls".to_owned());
+        return Some("a node rejected requests: queue full".to_owned());
     }
     if wait > WAIT_MAX {
         return Some(format!("its calls waited {} ms", wait.as_millis()));
@@ -244,7 +244,7 @@ mod tests {
         let now = Instant::now();
         let spread = Spread { settings: 2, asked: 3, serving: 3, machines: 5, is_settled: true };
         let full = ModelLoad { machine: 1.0, own: 1.0, wait: Duration::MAX };
-        assert!(busy(full).unwrap().contains("no room"));
+        assert!(busy(full).unwrap().contains("queue full"));
         let after = |load| {
             let mut scaler = Scaler::default();
             scaler.look(load, spread, now);

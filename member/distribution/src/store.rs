@@ -48,7 +48,7 @@ struct CopyLabel {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     /// There is no room for it.
-    #[error("it has {} MiB, and {} MiB are free where copies may lie", needed >> 20, free >> 20)]
+    #[error("it has {} MiB, and {} MiB are free for replicas", needed >> 20, free >> 20)]
     Full {
         /// Bytes that it needs.
         needed: u64,
@@ -56,7 +56,7 @@ pub enum StoreError {
         free: u64,
     },
     /// A piece is not what it should be.
-    #[error("what came is not what the list of files says")]
+    #[error("the received data does not match the list of files")]
     WrongBytes,
     /// The disk does not do it.
     #[error("{0}")]
@@ -127,7 +127,8 @@ impl Store {
                     copies.push(StoredCopy { copy, manifest: Arc::new(manifest), repository: path });
                 }
                 Err(error) => {
-                    tracing::warn!(copy = %path.display(), %error, "a copy of a model cannot be read: it is fetched again");
+                    tracing::warn!(copy = %path.display(), %error, "a replica of a model cannot be read: it \
+                        is fetched again");
                 }
             }
         }

@@ -32,7 +32,7 @@ pub(crate) fn open(config: &Config, identity: &Identity) -> Result<LocalCa, Memb
         Ok(loaded) => loaded,
         Err(AuthorityError::Missing(_)) => return Ok(LocalCa::default()),
         Err(error @ AuthorityError::Unsafe(_)) => {
-            return Err(error).or_fail(FailureKind::Config, "the authority's key is not safe to use", "");
+            return Err(error).or_fail(FailureKind::Config, "the CA key is not safe to use", "");
         }
         Err(error) => {
             tracing::error!(%error, "the authority on this machine cannot be used: no certificate is issued here");
@@ -44,7 +44,7 @@ pub(crate) fn open(config: &Config, identity: &Identity) -> Result<LocalCa, Memb
     if authority.cluster() != identity.cluster() {
         tracing::error!(
             authority = %authority.cluster(), own = %identity.cluster(),
-            "the authority on this machine is another cluster's: no certificate is issued here"
+            "the CA on this machine is another cluster's: no certificate is issued here"
         );
         return Ok(LocalCa::default());
     }
@@ -68,7 +68,7 @@ pub(crate) fn unreadable(error: &AuthorityError) -> String {
         _ => String::new(),
     };
     format!(
-        "it cannot read the cluster's authority, so here no machine joins, no certificate is renewed and nothing is \
+        "it cannot read the cluster's CA, so here no machine joins, no certificate is renewed and nothing is \
          revoked: {error}{remedy}"
     )
 }
@@ -80,7 +80,7 @@ fn load(config: &Config, directory: &Path) -> Result<Option<Authority>, Authorit
     }
     let Some(file) = &config.certs.passphrase_file.0 else {
         tracing::warn!(
-            "the authority's key has a passphrase, so no certificate is issued or renewed here: name a file with it \
+            "the CA key has a passphrase, so no certificate is issued or renewed here: name a file with it \
              in certs.passphrase_file"
         );
         return Ok(None);
@@ -90,7 +90,7 @@ fn load(config: &Config, directory: &Path) -> Result<Option<Authority>, Authorit
         Err(error) => {
             tracing::warn!(
                 file = %file.display(), %error,
-                "the passphrase of the authority's key cannot be read: no certificate is issued or renewed here"
+                "the passphrase of the CA key cannot be read: no certificate is issued or renewed here"
             );
             Ok(None)
         }

@@ -262,7 +262,7 @@ impl Enrolment for CaHandle {
 }
 
 fn busy() -> Fault {
-    Fault::new(FaultCode::Busy, "the authority has much to do; ask again").retry_after_ms(BUSY_FOR_MS)
+    Fault::new(FaultCode::Busy, "the CA is busy; try again").retry_after_ms(BUSY_FOR_MS)
 }
 
 fn closed() -> Fault {
@@ -346,8 +346,7 @@ impl CaWorker {
         let issued = self.authority.issue(&Subject::new(Role::Admin, name), now);
         let issued = issued.map_err(|error| order_fault(&error))?;
         let identity = Identity::of(&issued);
-        let broken =
-            |_| Fault::new(FaultCode::Internal, "the authority has made a certificate that cannot be used");
+        let broken = |_| Fault::new(FaultCode::Internal, "the CA has made a certificate that cannot be used");
         Ok(Credentials::new(Arc::new(identity.map_err(broken)?), self.clock.clone()))
     }
 
@@ -358,7 +357,7 @@ impl CaWorker {
             Ok(true) => tracing::info!("another holder of the authority's key changed something: taken in"),
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(%error, "a trust list of another holder of the key was not taken in");
+                tracing::warn!(%error, "a trust list from another CA host was not accepted");
                 if let AuthorityError::File { .. } | AuthorityError::Busy(_) = error {
                     self.missed = Some((seen, Instant::now() + MERGE_EVERY));
                 }
@@ -390,7 +389,7 @@ impl CaWorker {
             }
             Err(error) => {
                 if self.problem.swap(Some(Arc::new(unreadable(&error)))).is_none() {
-                    tracing::warn!(%error, "the authority on this machine cannot be read, trying again");
+                    tracing::warn!(%error, "the CA on this machine cannot be read, trying again");
                 }
             }
         }
@@ -457,8 +456,8 @@ fn cannot(error: &AuthorityError) -> Fault {
     if let AuthorityError::Busy(_) = error {
         return busy();
     }
-    tracing::warn!(%error, "the authority cannot issue a certificate now");
-    Fault::new(FaultCode::Unreachable, "the authority cannot issue a certificate now; its log says why")
+    tracing::warn!(%error, "the CA cannot issue a certificate now");
+    Fault::new(FaultCode::Unreachable, "the CA cannot issue a certificate now; its log says why")
 }
 
 #[cfg(test)]

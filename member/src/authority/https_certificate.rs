@@ -72,8 +72,8 @@ pub(crate) fn open(
             let directory = config.data_dir().join(DIRECTORY);
             let kept = WebCertificate::load(&directory).or_fail(
                 FailureKind::Config,
-                "the certificate for HTTPS cannot be used",
-                format!("remove {}: another one is asked for then", directory.display()),
+                "the HTTPS certificate cannot be used",
+                format!("remove {}: a new one is then requested", directory.display()),
             )?;
             let now = credentials.clock().now();
             let kept = kept.filter(|kept| now < kept.life().not_after);

@@ -80,7 +80,8 @@ impl AddressWatch {
         let file = self.published.clone();
         let publish = move || data_dir.publish(&file).map_err(|error| error.to_string());
         if let Err(reason) = files.run(publish).await {
-            tracing::warn!(%reason, "commands on this machine are not told of its other address; free space");
+            tracing::warn!(%reason, "this member's new address cannot be saved for commands on this machine: \
+                                     free disk space");
         }
     }
 }

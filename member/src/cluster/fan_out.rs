@@ -145,7 +145,7 @@ pub(crate) fn outcome(
         Err(AskError::Refused(fault)) if fault.code == FaultCode::ModelNotFound => (false, true, None),
         Err(AskError::Refused(fault)) => (false, false, Some(fault.to_string())),
         Err(AskError::Late) => {
-            (false, false, Some("it did not answer in time; it may still be at work".to_owned()))
+            (false, false, Some("it did not respond in time; it may still be working".to_owned()))
         }
         Err(AskError::Lost(reason)) => (false, false, Some(reason.clone())),
     };

@@ -118,7 +118,7 @@ impl Carrier for MeshCarrier {
                 match answer {
                     Ok(Ok(_) | Err(CallFailure::Fault { .. })) => {}
                     Ok(Err(lost)) => return Err(GreetError::Failed(lost.to_string())),
-                    Err(_) => return Err(GreetError::Failed(format!("no answer within {STATE_WITHIN:?}"))),
+                    Err(_) => return Err(GreetError::Failed(format!("no response within {STATE_WITHIN:?}"))),
                 }
             }
             Ok(met.greeting.member)
@@ -132,7 +132,7 @@ impl Carrier for MeshCarrier {
             let call = Outbound::new(method::MEMBER_STATE, Empty {});
             let answer = timeout(STATE_WITHIN, mesh.call(Destination { node, address }, call)).await;
             let reply = answer
-                .map_err(|_| format!("no answer within {STATE_WITHIN:?}"))?
+                .map_err(|_| format!("no response within {STATE_WITHIN:?}"))?
                 .map_err(|error| error.to_string())?;
             decode_part(&reply.result).map_err(|fault| fault.message)
         };

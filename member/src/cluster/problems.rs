@@ -41,7 +41,10 @@ impl Problems {
     fn now(&self) -> BTreeMap<String, String> {
         let authority = self.authority.clone().or_else(|| self.ca.as_ref()?.problem());
         let models = self.node.as_ref().and_then(Node::repository_gone).map(|reason| {
-            format!("its model repository is gone ({reason}): what is loaded serves on, until this member is started again")
+            format!(
+                "its model repository is gone ({reason}): loaded models keep serving until this member is \
+                 restarted"
+            )
         });
         let copies = self.sharing.load().as_deref().cloned();
         let named = [
@@ -57,7 +60,7 @@ impl Problems {
     /// What keeps jobs from being copied, or may soon.
     fn jobs(&self) -> Option<String> {
         let problem = self.gateway.as_ref()?.jobs()?.engine()?.problem?;
-        Some(format!("copies of jobs: {problem}"))
+        Some(format!("job replication: {problem}"))
     }
 
     /// The first that something is wrong with, and how many more there are.

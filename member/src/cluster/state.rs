@@ -236,7 +236,8 @@ fn log_disagreement(member: &Member, disagreement: Disagreement) {
     match disagreement {
         Disagreement::DownAndAnswers => tracing::warn!(
             %node, name,
-            "gossip says that this node is down, but it answers our calls: it is used where no other can serve"
+            "gossip says that this node is down, but it responds to calls: it is used only if no other node \
+             can serve"
         ),
         Disagreement::AliveAndFails => tracing::warn!(
             %node, name,

@@ -67,14 +67,13 @@ impl Engine {
             });
             let followed = running.follow(&plan, &jobs, gateway.as_deref()).await;
             if let Err(error) = &followed {
-                let problem =
-                    format!("no port on loopback for the servers that keep copies of jobs: {error}");
+                let problem = format!("no port on loopback for the job replication servers: {error}");
                 here.set_problem(About::Members, Some(problem));
             }
             let unused_until = running.store.delete_at();
             tokio::select! {
                 changed = settings.changed() => if changed.is_err() {
-                    return "the settings of the servers for copies of jobs";
+                    return "the settings of the job replication servers";
                 },
                 _ = members.changed() => {}
                 () = running.server_changed() => {}
@@ -204,8 +203,7 @@ impl Running {
         let ports = state.as_ref().ok().copied();
         here.set(Some(Serving { number: server.wanted.number, ports, others: plan.others() }));
         let problem = state.err().filter(|reason| !reason.is_empty());
-        let problem =
-            problem.map(|reason| format!("the server for copies of jobs does not run here: {reason}"));
+        let problem = problem.map(|reason| format!("the job replication server does not run here: {reason}"));
         here.set_problem(About::Server, problem);
     }
 
@@ -222,7 +220,7 @@ impl Running {
             }
             Ok(false) => {}
             Err(error) => {
-                tracing::warn!(%error, "copies of jobs that nobody needs any more cannot be deleted");
+                tracing::warn!(%error, "job replicas that are no longer needed cannot be deleted");
             }
         }
     }

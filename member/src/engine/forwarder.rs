@@ -106,7 +106,7 @@ impl Ways {
             {
                 let plan = self.plan.borrow();
                 let name = plan.name(server);
-                Some(format!("{name}, which keeps copies of jobs, cannot be reached: {}", fault.message))
+                Some(format!("{name}, which keeps job replicas, cannot be reached: {}", fault.message))
             }
             Err(failure) => {
                 let for_clients = port == EnginePort::Clients;

@@ -156,16 +156,15 @@ impl LocalServer {
     ) -> Result<(LocalSocket, OwnedSemaphorePermit), Fault> {
         let EngineConnectParams { server, port } = wanted;
         let off = |why: &str| {
-            let text = format!("this member does not run server {server} for copies of jobs: {why}");
+            let text = format!("this member does not run job replication server {server}: {why}");
             Fault::new(FaultCode::Unreachable, text).retry_after_ms(500)
         };
         let serving = self.serving.load_full().filter(|serving| serving.number == server);
         let serving = serving.ok_or_else(other_settings)?;
         let ports = serving.ports.ok_or_else(|| off("it has not started yet, or cannot"))?;
         let permit = Arc::clone(&self.connections).try_acquire_owned().map_err(|_| {
-            let text = format!(
-                "the server for copies of jobs has {CONNECTIONS_MAX} connections, the most that it may"
-            );
+            let text =
+                format!("the job replication server has reached its limit of {CONNECTIONS_MAX} connections");
             Fault::new(FaultCode::Busy, text).retry_after_ms(500)
         })?;
         let port = match port {

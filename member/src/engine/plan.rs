@@ -35,7 +35,11 @@ impl Plan {
         let places: Vec<_> = names.iter().map(|name| place(name, own, members)).collect();
         let is_second = names.iter().zip(&places).any(|(name, place)| name == own.1 && *place != Place::Here);
         let problem = is_second.then(|| {
-            format!("another member is called {0:?}, too, and keeps copies of jobs: give one of them another member.name", own.1)
+            format!(
+                "another member is called {0:?}, too, and keeps job replicas: give one of them another \
+                 member.name",
+                own.1
+            )
         });
         let is_named = names.iter().any(|name| name == own.1);
         Self { names: names.to_vec(), places, is_named, problem }

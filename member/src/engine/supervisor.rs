@@ -50,12 +50,12 @@ pub(super) async fn supervise(server: NewServer, state: ServerState) {
             () = until_it_stores_nothing(&state) => {}
         }
         let directory = config.directory.display();
-        tracing::warn!(%directory, "the server for copies of jobs stores nothing any more: it is started again");
+        tracing::warn!(%directory, "the job replication server can no longer store data: it is restarted");
         drop(state.send_replace(Err(format!("it could not write; see server.log in {directory}"))));
         while free_bytes(config.directory.clone()).await.is_ok_and(|free| free < ROOM_BYTES) {
             let room = ROOM_BYTES >> 20;
             let reason =
-                format!("the disk of {directory} is full: free {room} MB there, and it starts by itself");
+                format!("the disk of {directory} is full: free {room} MB there, and it starts automatically");
             drop(state.send_replace(Err(reason)));
             tokio::select! {
                 () = sleep(LOOK_EVERY) => {}
@@ -74,7 +74,7 @@ async fn find(state: &ServerState) -> Option<PathBuf> {
             Ok(Err(error)) => format!("{error}: {}; {}", error.why(), error.remedy()),
             Err(error) => error.to_string(),
         };
-        tracing::warn!(reason, "there is no program that keeps copies of jobs");
+        tracing::warn!(reason, "nats-server, which job replication needs, is not available");
         let minutes = pause.as_secs() / 60;
         drop(state.send_replace(Err(format!(
             "{reason} (next try within {minutes} min, or when this member is restarted)"
@@ -107,7 +107,7 @@ pub(super) async fn stores(port: u16) -> io::Result<bool> {
     BufReader::new(socket.take(GREETING_BYTES_MAX)).read_line(&mut greeting).await?;
     let told =
         greeting.strip_prefix("INFO ").and_then(|told| serde_json::from_str::<serde_json::Value>(told).ok());
-    let told = told.ok_or_else(|| io::Error::other("it greets as no nats-server does"))?;
+    let told = told.ok_or_else(|| io::Error::other("its greeting is not that of a nats-server"))?;
     Ok(told["jetstream"] == true)
 }
 

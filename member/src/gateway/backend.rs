@@ -293,7 +293,7 @@ impl ClusterBackend {
             let left_out = match answer {
                 Ok(answer) => return Some(answer),
                 Err(AskError::Refused(fault)) => fault.to_string(),
-                Err(AskError::Late) => "no answer in time".to_owned(),
+                Err(AskError::Late) => "no response in time".to_owned(),
                 Err(AskError::Lost(reason)) => reason,
             };
             tracing::debug!(node = %target.to.node, reason = left_out, "a node is not in the statistics");
@@ -328,7 +328,7 @@ impl ClusterBackend {
         match timeout_at(deadline, self.pool.transport().call(to, call)).await {
             Ok(Ok(reply)) => Ok((decode_part(&reply.result)?, reply.payload)),
             Ok(Err(CallFailure::Fault { fault, .. })) => Err(fault),
-            Ok(Err(_)) | Err(_) => Err(off(&row.name, "does not answer")),
+            Ok(Err(_)) | Err(_) => Err(off(&row.name, "does not respond")),
         }
     }
 

@@ -25,7 +25,7 @@ pub(crate) fn open(config: &Config, (cluster, member): (ClusterId, NodeId), serv
         Ok(jobs) => services.set_jobs(jobs),
         Err(error) => tracing::error!(
             %error, directory = %directory.display(),
-            "no jobs are taken: mend the directory, and start this member again"
+            "no jobs are accepted: repair the directory, and restart this member"
         ),
     }
 }

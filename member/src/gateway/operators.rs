@@ -45,14 +45,14 @@ impl Operators {
         let name = &member.name;
         let Some(ca) = self.ca.as_ref().filter(|ca| ca.is_open()) else {
             let text = format!(
-                "{} decides about itself alone: open the page of {name}, or that of the machine with the authority's key",
+                "{} can only control itself: open the web UI of {name}, or that of the CA host",
                 here.name
             );
             return Err(Fault::new(FaultCode::PermissionDenied, text));
         };
         tracing::info!(by, member = name, order = order.method(), "an operator's order is passed on");
         let admin = ca.admin(here.name.clone()).await?;
-        let late = || Fault::new(FaultCode::Unreachable, format!("{name} did not answer in time"));
+        let late = || Fault::new(FaultCode::Unreachable, format!("{name} did not respond in time"));
         let client = timeout_at(deadline, Client::connect(admin, [member.address.to_string()]));
         let client = client.await.map_err(|_| late())?;
         let client = client.map_err(|error| {
@@ -76,11 +76,12 @@ impl Operators {
         address: SocketAddr,
     ) -> Result<Invitation, Fault> {
         let Some(ca) = self.ca.as_ref().filter(|ca| ca.is_open()) else {
-            let text = "the authority's key is not on this machine: ask a gateway on one that has it";
+            let text = "the CA key is not on this machine: use the gateway of a CA host";
             return Err(Fault::new(FaultCode::MethodNotFound, text));
         };
         if role == Role::Admin {
-            let text = "params: role: no token makes an admin; on the machine with the authority's key: lineside certs admin";
+            let text =
+                "params: role: a token cannot grant the role admin; on the CA host: lineside certs admin";
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
         let (token, expires) = ca.invite(TokenOrder { role, name, lifetime: TOKEN_LIFETIME }).await?;

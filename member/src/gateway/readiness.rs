@@ -40,7 +40,7 @@ fn gossip(local: &LocalMember) -> Result<(), String> {
     if local.gossips() {
         Ok(())
     } else {
-        Err("the gossip thread stands still: this member no longer follows its cluster".to_owned())
+        Err("the gossip thread is stuck: this member no longer follows its cluster".to_owned())
     }
 }
 

@@ -203,5 +203,5 @@ fn fault_of(error: PushError) -> Fault {
 }
 
 fn not_written(error: &FileWorkError) -> Fault {
-    Fault::new(FaultCode::Busy, format!("this gateway cannot keep the file until it is whole: {error}"))
+    Fault::new(FaultCode::Busy, format!("this gateway cannot store the upload: {error}"))
 }

@@ -443,7 +443,7 @@ impl Catalog {
         let id = |copy: &ModelCopy| (copy.name.clone(), copy.version, copy.manifest);
         self.stored.retain(|stored| id(&stored.copy) != id(copy));
         if let Err(error) = self.store.discard(copy) {
-            tracing::warn!(model = %copy.name, version = %copy.version, %error, "a copy cannot be deleted");
+            tracing::warn!(model = %copy.name, version = %copy.version, %error, "a replica cannot be deleted");
         }
     }
 

@@ -195,5 +195,5 @@ pub(crate) async fn on_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send
         drop(done.send(work()));
     };
     thread::Builder::new().name("lineside-models".to_owned()).spawn(body)?;
-    result.await.map_err(|_| io::Error::other("a defect"))
+    result.await.map_err(|_| io::Error::other("internal error"))
 }

@@ -46,7 +46,7 @@ pub(crate) struct Holders {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
     /// Nobody gives it.
-    #[error("no member that has it answers")]
+    #[error("no member that has it responds")]
     Nobody,
     /// It cannot be written here.
     #[error("{0}")]
@@ -208,7 +208,9 @@ impl Fetcher {
         let to = Destination { node, address };
         let parts = self.mesh.call_streaming_large(to, Outbound::new(method::MODELS_PIECE, params));
         let whole = joined_payloads(parts, PIECE_BYTES as usize);
-        timeout(PIECE_WITHIN, whole).await.map_err(|_| format!("no whole piece within {PIECE_WITHIN:?}"))?
+        timeout(PIECE_WITHIN, whole)
+            .await
+            .map_err(|_| format!("no complete chunk within {PIECE_WITHIN:?}"))?
     }
 
     async fn ask<P: Serialize, R: DeserializeOwned>(
@@ -221,7 +223,7 @@ impl Fetcher {
         let address = *known.addresses.get(&node).ok_or("it is gone")?;
         let call = self.mesh.call(Destination { node, address }, Outbound::new(method, params));
         let reply = timeout(ANSWER_WITHIN, call).await;
-        let reply = reply.map_err(|_| format!("no answer within {ANSWER_WITHIN:?}"))?;
+        let reply = reply.map_err(|_| format!("no response within {ANSWER_WITHIN:?}"))?;
         let reply = reply.map_err(|error| error.to_string())?;
         Ok((decode_part(&reply.result).map_err(|fault| fault.message)?, reply.payload))
     }

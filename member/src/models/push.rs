@@ -30,7 +30,7 @@ pub enum PushError {
     #[error("{}", .0.message)]
     Refused(Fault),
     /// The member does not answer. What it has stays there for a while: the next push sends the rest.
-    #[error("the member does not answer: {0}")]
+    #[error("the member does not respond: {0}")]
     Lost(String),
     /// A file cannot be read.
     #[error("{0}")]
@@ -102,7 +102,7 @@ impl Push {
         if offered.missing.is_empty() {
             Ok(offered)
         } else {
-            Err(PushError::Lost("pieces are missing there".to_owned()))
+            Err(PushError::Lost("chunks are missing there".to_owned()))
         }
     }
 
@@ -155,6 +155,6 @@ async fn ask<P: Serialize>(
         Ok(Ok(reply)) => Ok(reply),
         Ok(Err(CallFailure::Fault { fault, .. })) => Err(PushError::Refused(fault)),
         Ok(Err(lost)) => Err(PushError::Lost(lost.to_string())),
-        Err(_) => Err(PushError::Lost(format!("nothing for {within:?}"))),
+        Err(_) => Err(PushError::Lost(format!("no progress for {within:?}"))),
     }
 }

@@ -159,8 +159,7 @@ impl Catalog {
         let result = |version, missing| Offered::Result(OfferResult { version, manifest: hash, missing });
         if let Some(other) = existing.everywhere.iter().find(|copy| copy.name != *name) {
             return Err(refused(format!(
-                "there is a model {} already, and two names that differ only in capital letters would be taken for each \
-                 other: push it as {}",
+                "there is a model {} already, and names must differ by more than letter case: push it as {}",
                 other.name, other.name
             )));
         }
@@ -207,8 +206,9 @@ impl Catalog {
         };
         if let Some(other) = kept().find(|copy| copy.version == number && copy.manifest != hash) {
             return Err(refused(format!(
-                "{name} version {number} is another file already ({}): push it without --version, and it gets the next number, \
-                 or remove the other one with `lineside models rm {name} --version {number}`",
+                "{name} version {number} already exists with different content ({}): push it without \
+                 --version to get the next number, or remove the other one with `lineside models rm {name} \
+                 --version {number}`",
                 other.manifest.short()
             )));
         }
@@ -259,7 +259,8 @@ impl Catalog {
             why_more: String::new(),
         };
         if server.offered().len() >= OFFERED_MAX {
-            let text = "this member takes in as many models as it can; try again when one of them is there";
+            let text =
+                "this member is at its limit of concurrent model uploads; try again when one has finished";
             return Err(Fault::new(FaultCode::Busy, text).retry_after_ms(10_000));
         }
         let partial = self.store.begin(&copy, manifest).map_err(|error| no_room(&error))?;

@@ -261,7 +261,7 @@ impl PieceServer {
     async fn ask<T>(&self, request: impl FnOnce(Answer<T>) -> Request) -> Result<T, Fault> {
         let (answer, answered) = oneshot::channel();
         self.requests.try_send(request(answer)).map_err(|_| {
-            let text = "this member has as many requests about models as it takes";
+            let text = "this member is at its limit of concurrent model distribution requests";
             Fault::new(FaultCode::Busy, text).retry_after_ms(1_000)
         })?;
         answered.await.unwrap_or_else(|_| Err(leaving()))
@@ -382,7 +382,7 @@ impl PieceServer {
             ));
         }
         let turn = self.turn(&self.uploads, bytes, WAIT_MAX).map_err(|wait| {
-            let text = "this member gives away as many models as it may; ask another one";
+            let text = "this member is at its limit of concurrent model downloads; ask another one";
             let ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
             Fault::new(FaultCode::Busy, text).retry_after_ms(ms)
         })?;

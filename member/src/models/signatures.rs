@@ -69,8 +69,8 @@ fn check(name: &ModelName, files: &BTreeMap<String, PathBuf>, identity: &Identit
         return Ok(());
     }
     Err(format!(
-        "the authority has not signed {name} with these files, and this node serves only signed models (node.signed_only): \
-         `lineside models sign` does it on the machine with the authority's key"
+        "the CA has not signed {name} with these files, and this node serves only signed models \
+         (node.signed_only): `lineside models sign` does it on the CA host"
     ))
 }
 

@@ -177,7 +177,7 @@ impl MemberService {
     /// The authority issues for whoever the connection's certificate says that it is.
     fn issue(&self, call: Incoming) -> Served {
         let Some(ca) = self.ca.as_ref().filter(|ca| ca.is_open()) else {
-            let text = "this member does not have the authority's key; ask one that has";
+            let text = "this member does not have the CA key; ask one that has";
             return refuse(call, &Fault::new(FaultCode::Unreachable, text));
         };
         let peer = call.peer.as_ref().clone();

@@ -148,7 +148,7 @@ impl Constraints {
         let factory = self.factory.get_or_init(|| make().unwrap_or_else(Err));
         let factory = factory
             .as_ref()
-            .map_err(|reason| invalid(format!("this model's answers cannot be kept to a form: {reason}")))?;
+            .map_err(|reason| invalid(format!("this model does not support structured output: {reason}")))?;
         let constraint = guarded(|| {
             thread::scope(|scope| {
                 let thread =
@@ -173,8 +173,7 @@ impl Constraints {
         }
         let begun = Instant::now();
         if begun < self.free_at.get() {
-            let text =
-                "this model has just prepared a schema that took long: there is a pause before the next one";
+            let text = "this model has just compiled a slow schema: there is a pause before the next one";
             return Err(Fault::new(FaultCode::Busy, text).retry_after_ms(1000));
         }
         let found = trial.prepare(grammar, self.tokenizer.vocabulary());
@@ -195,8 +194,7 @@ impl Constraints {
     fn keep(&self, bytes: u64) -> Result<OwnedSemaphorePermit, Fault> {
         let mib = u32::try_from(bytes.div_ceil(1 << 20)).unwrap_or(u32::MAX);
         Arc::clone(&self.kept).try_acquire_many_owned(mib).map_err(|_| {
-            let text =
-                "the schemas of the texts that are written or wait here take as much memory as they may";
+            let text = "the schemas of running and queued generations have used up their memory budget";
             Fault::new(FaultCode::Busy, text).retry_after_ms(1000)
         })
     }
@@ -276,14 +274,14 @@ impl Constraint {
 
 /// Why there is no answer, for the caller.
 fn unmet(complaint: &str) -> Fault {
-    invalid(format!("the answer cannot be kept to its schema: {}", reason(complaint)))
+    invalid(format!("the schema cannot be used for structured output: {}", reason(complaint)))
 }
 
 /// The same where a limit was passed before there was a word of the library.
 fn too_complex(limit: &str) -> Fault {
     invalid(format!(
-        "the answer cannot be kept to its schema: {limit}. Merge fewer parts (allOf, oneOf, and other rules beside anyOf, $ref \
-         or enum), and shorten its patterns and lists"
+        "the schema cannot be used for structured output: {limit}. Merge fewer parts (allOf, oneOf, and \
+         other rules beside anyOf, $ref or enum), and shorten its patterns and lists"
     ))
 }
 
@@ -304,7 +302,7 @@ fn reason(complaint: &str) -> String {
         return "it is too complex: shorten its patterns, lengths and lists".to_owned();
     }
     if complaint.starts_with("NoExtensionBias") {
-        return "nothing meets it from here on".to_owned();
+        return "no continuation can satisfy it".to_owned();
     }
     let words = complaint.split_once("JSON schema: ").map_or(complaint, |(_, words)| words);
     // Lines of the grammar have numbers.

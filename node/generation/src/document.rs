@@ -85,7 +85,7 @@ pub(super) fn read(document: &[u8]) -> Result<Document, String> {
             let template_options = fields.chat_template_kwargs.unwrap_or_default();
             Prompt::Chat { messages, tools: fields.tools, template_options }
         }
-        (Some(_), Some(_)) => return Err("it has a prompt and messages: one of them is answered".to_owned()),
+        (Some(_), Some(_)) => return Err("it has both a prompt and messages: send only one".to_owned()),
         (None, None) => return Err("it has neither a prompt nor messages".to_owned()),
     };
     Ok(Document {
@@ -102,12 +102,12 @@ impl Format {
             ("json_object" | "json_schema", Some(schema)) => Ok(ResponseFormat::Schema(schema)),
             ("json_object", None) => Ok(ResponseFormat::Json),
             ("json_schema", None) => {
-                Err("response_format has no schema: it stands in json_schema.schema".to_owned())
+                Err("response_format has no schema: put it in json_schema.schema".to_owned())
             }
             (kind, _) => {
                 let kind: String = kind.chars().take(64).collect();
                 Err(format!(
-                    "response_format {kind:?} is not served: it must be text, json_object or json_schema"
+                    "response_format {kind:?} is not supported: it must be text, json_object or json_schema"
                 ))
             }
         }
@@ -123,7 +123,7 @@ impl Message {
             Some(Content::Text(text)) => text,
             Some(Content::Parts(parts)) => {
                 let texts: Option<Vec<String>> = parts.into_iter().map(|part| part.text).collect();
-                texts.ok_or("a part of a message is no text, and this model reads nothing else")?.concat()
+                texts.ok_or("a part of a message is not text, and this model accepts only text")?.concat()
             }
         };
         Ok(ChatMessage { role, content, name: name.or(tool_name), tool_calls, tool_call_id })
@@ -156,12 +156,12 @@ mod tests {
     fn what_is_no_prompt_is_refused_in_words() {
         let refused = |document: &str| read(document.as_bytes()).unwrap_err();
         assert!(refused("{}").contains("neither"));
-        assert!(refused(r#"{"prompt": "x", "messages": []}"#).contains("one of them"));
+        assert!(refused(r#"{"prompt": "x", "messages": []}"#).contains("only one"));
         let image = r#"{"messages": [{"role": "user", "content": [{"type": "image_url"}]}]}"#;
-        assert!(refused(image).contains("no text"));
+        assert!(refused(image).contains("not text"));
         assert!(refused("[").contains("EOF"));
         for (more, words) in [
-            (r#""response_format": {"type": "grammar"}"#, "\"grammar\" is not served"),
+            (r#""response_format": {"type": "grammar"}"#, "\"grammar\" is not supported"),
             (r#""response_format": {"type": "json_schema"}"#, "json_schema.schema"),
             (r#""tool_choice": "sometimes""#, "tool_choice must be"),
         ] {

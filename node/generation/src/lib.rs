@@ -172,7 +172,7 @@ pub enum GeneratorError {
     #[error("{0}")]
     Model(String),
     /// The system gives no thread.
-    #[error("the system gives no more threads: {0}")]
+    #[error("cannot start a thread: {0}")]
     Thread(#[from] io::Error),
 }
 
@@ -366,7 +366,7 @@ impl Generation {
 }
 
 fn busy() -> Fault {
-    Fault::new(FaultCode::Busy, "too many texts wait to be generated here").retry_after_ms(1000)
+    Fault::new(FaultCode::Busy, "too many generations are queued here").retry_after_ms(1000)
 }
 
 fn gone() -> Fault {

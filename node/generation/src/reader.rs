@@ -142,7 +142,7 @@ impl Reader {
         self.check_tokens(&begun.tokens)?;
         let answer_max = tokens_max
             .checked_sub(begun.tokens.len())
-            .ok_or_else(|| no_room(invalid("the text has more tokens already than were asked for")))?;
+            .ok_or_else(|| no_room(invalid("the generation already has more tokens than were requested")))?;
         let usage =
             Usage { prompt_tokens: prompt.len(), completion_tokens: begun.tokens.len(), ..Usage::default() };
         let constraint =
@@ -254,7 +254,7 @@ impl Reader {
 }
 
 fn cancelled() -> Fault {
-    Fault::new(FaultCode::Cancelled, "the request was cancelled while its prompt was read")
+    Fault::new(FaultCode::Cancelled, "the request was cancelled while its prompt was tokenized")
 }
 
 fn overlong(context: usize) -> Fault {

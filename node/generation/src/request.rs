@@ -208,17 +208,20 @@ pub(crate) fn check(request: &GenerateRequest) -> Result<(), Fault> {
         return Err(invalid("max_tokens is 0: ask for 1 at least, or leave it out"));
     }
     if request.stop.len() > STOPS_MAX {
-        return Err(invalid(format!("there are {} stop texts: at most {STOPS_MAX} fit", request.stop.len())));
+        return Err(invalid(format!(
+            "there are {} stop sequences: at most {STOPS_MAX} are allowed",
+            request.stop.len()
+        )));
     }
     if let Some(stop) = request.stop.iter().find(|stop| stop.is_empty() || stop.len() > STOP_BYTES_MAX) {
         return Err(invalid(format!(
-            "a stop text has {} bytes: it must have 1 to {STOP_BYTES_MAX}",
+            "a stop sequence has {} bytes: it must have 1 to {STOP_BYTES_MAX}",
             stop.len()
         )));
     }
     if let Some(count) = request.logprobs.filter(|count| *count > LOGPROBS_MAX) {
         return Err(invalid(format!(
-            "logprobs asks for {count} tokens beside each: at most {LOGPROBS_MAX} are told"
+            "logprobs asks for {count} alternatives per token: at most {LOGPROBS_MAX} are allowed"
         )));
     }
     check_prompt(&request.prompt)
@@ -238,7 +241,7 @@ pub(crate) fn check_prompt(prompt: &Prompt) -> Result<(), Fault> {
             if let Some(message) = messages.iter().find(|message| !ROLES.contains(&message.role.as_str())) {
                 let role: String = message.role.chars().take(64).collect();
                 return Err(invalid(format!(
-                    "{role:?} is no role of a message: it must be one of {}",
+                    "{role:?} is not a message role: it must be one of {}",
                     ROLES.join(", ")
                 )));
             }
@@ -273,8 +276,8 @@ pub(crate) fn answer_tokens(
     }
     match max_tokens {
         Some(wanted) if wanted > room => Err(invalid(format!(
-            "max_tokens is {wanted}, and behind the prompt's {prompt} tokens the model's context of {context} has room for \
-             {room}"
+            "max_tokens is {wanted}, but after the prompt's {prompt} tokens the model's context of {context} \
+             has room for {room}"
         ))),
         Some(wanted) => Ok(wanted),
         // Most callers name no number: with all the room, each of them would have the cache alone.
@@ -312,7 +315,9 @@ mod tests {
             prompt: Prompt::Chat { messages, tools: None, template_options: TemplateOptions::new() },
             ..plain()
         };
-        assert!(refused(&chat(vec![ChatMessage::new("robot", "x")])).contains("\"robot\" is no role"));
+        assert!(
+            refused(&chat(vec![ChatMessage::new("robot", "x")])).contains("\"robot\" is not a message role")
+        );
         assert!(refused(&chat(Vec::new())).contains("no messages"));
     }
 

@@ -63,7 +63,7 @@ pub(crate) struct Marks {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TemplateError {
     /// The template's own words.
-    #[error("the model's chat template refuses these messages: {0}")]
+    #[error("the model's chat template rejects these messages: {0}")]
     Refused(String),
     /// It does not work.
     #[error("the model's chat template fails on these messages: {0}")]

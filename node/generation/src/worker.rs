@@ -188,7 +188,7 @@ impl Worker {
                 }
             }
             Err(fault) => {
-                error!(%fault, texts = ids.len(), "a step of generating text failed");
+                error!(%fault, texts = ids.len(), "a generation step failed");
                 ids.into_iter().for_each(|id| self.end(id, Err(fault.clone())));
                 self.schedule.forget();
             }
@@ -260,12 +260,12 @@ fn run(work: impl FnOnce() -> Result<Logits, RunError>) -> Result<Logits, Fault>
         Ok(Ok(logits)) => Ok(logits),
         Ok(Err(RunError::Stopped)) => Err(closing()),
         Ok(Err(error)) => Err(failed(&error.to_string())),
-        Err(panic) => Err(Fault::new(FaultCode::Internal, format!("the engine panicked: {panic}"))),
+        Err(panic) => Err(Fault::new(FaultCode::Internal, format!("the backend panicked: {panic}"))),
     }
 }
 
 fn failed(reason: &str) -> Fault {
-    Fault::new(FaultCode::InferenceFailed, format!("the model failed on this text: {reason}"))
+    Fault::new(FaultCode::InferenceFailed, format!("the model failed during this generation: {reason}"))
 }
 
 fn closing() -> Fault {

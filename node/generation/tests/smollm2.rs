@@ -133,5 +133,5 @@ async fn what_the_template_or_the_context_refuses_is_told_to_the_caller() {
         template_options: TemplateOptions::new(),
     };
     let fault = model.generate(GenerateRequest { prompt: robot, ..GenerateRequest::default() }).unwrap_err();
-    assert!(fault.message.contains("\"robot\" is no role"), "{fault}");
+    assert!(fault.message.contains("\"robot\" is not a message role"), "{fault}");
 }

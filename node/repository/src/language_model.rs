@@ -40,7 +40,7 @@ pub const TEMPLATE: &str = "chat_template.jinja";
 pub enum FolderError {
     /// It is none of a language model.
     #[error(
-        "{} is no folder of a language model: it has neither a genai_config.json nor a config.json of one", .0.display()
+        "{} is not a language model folder: it has neither a genai_config.json nor a config.json of one", .0.display()
     )]
     NotGenerating(PathBuf),
     /// A part is not there.

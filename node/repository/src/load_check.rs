@@ -132,7 +132,7 @@ impl OpenAttempt {
 
 /// Of files that were written to between their check and their use.
 pub const CHANGED: &str =
-    "its files were changed while they were loaded: they are loaded again once they are at rest";
+    "its files were changed while they were loaded: they are loaded again once they stop changing";
 
 impl fmt::Debug for CheckedFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -129,7 +129,7 @@ impl Scan {
             }
             let id = VersionId { name: name.clone(), version: *version };
             let copy = read_copy(repository, &id, self.schema)
-                .map_err(|error| format!("its copy cannot be read: {error}"));
+                .map_err(|error| format!("its replica cannot be read: {error}"));
             let found = self.models.entry(name.clone()).or_default();
             match copy {
                 Ok((place, copy)) => {

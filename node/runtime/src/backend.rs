@@ -196,7 +196,7 @@ pub enum OpenError {
         file: String,
     },
     /// The file that holds the weights is too short.
-    #[error("the file with the model's weights is cut: copy it beside the model again ({0})")]
+    #[error("the file with the model's weights is truncated: copy it beside the model again ({0})")]
     WeightsCut(String),
     /// A newer form of ONNX than the library knows.
     #[error(
@@ -248,10 +248,10 @@ pub enum OpenError {
     #[error("{0}")]
     Unchecked(String),
     /// Anything else the engine found.
-    #[error("the engine refused the model: {0}")]
+    #[error("ONNX Runtime rejected the model: {0}")]
     Refused(String),
     /// A defect in the engine or in our use of it.
-    #[error("the engine failed on the model: {0}; please report this")]
+    #[error("ONNX Runtime failed on the model: {0}; please report this")]
     Panicked(String),
 }
 
@@ -265,7 +265,7 @@ pub enum RunError {
     #[error("the run was stopped")]
     Stopped,
     /// The input ended the process that ran it, which had nothing else to do: how that ended.
-    #[error("it ended the process that ran it ({0})")]
+    #[error("it crashed the process that ran it ({0})")]
     Killed(String),
     /// The model ran, and gave more than one answer may hold.
     #[error("the outputs have {bytes} bytes: at most {max} are sent")]
@@ -283,7 +283,7 @@ pub fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string))
-            .unwrap_or_else(|| "a panic without words".to_owned())
+            .unwrap_or_else(|| "a panic without a message".to_owned())
     })
 }
 

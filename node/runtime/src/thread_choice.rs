@@ -92,7 +92,7 @@ pub fn choose(
         Err(ComparisonError::Busy) => "the machine was too busy to compare others, which the next load does",
         Err(ComparisonError::TooLarge) => "the model is too large to compare others",
         Err(ComparisonError::Failed) => "the model failed while others were compared",
-        Err(ComparisonError::NoTrial) => "others are compared in a trial only (node.trial)",
+        Err(ComparisonError::NoTrial) => "others are compared only in a validation run (node.trial)",
     };
     let is_provisional = outcome == Err(ComparisonError::Busy);
     ThreadChoice { threading, finding: format!("{threading}: {why}"), is_provisional }
@@ -116,7 +116,7 @@ impl<F: FnMut(Threading, Threading) -> Result<Gain, ComparisonError>> Search<F> 
             let Gain { token, .. } =
                 (self.compare)(Threading { spinning: true, ..self.chosen }, self.chosen)?;
             self.chosen.spinning = GAIN_MIN <= token;
-            self.found.push(format!("spinning writes {token:.2} times as fast"));
+            self.found.push(format!("spinning generates {token:.2} times as fast"));
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ impl<F: FnMut(Threading, Threading) -> Result<Gain, ComparisonError>> Search<F> 
             let Gain { token, prompt } = (self.compare)(more, fewer)?;
             let (these, those) = (more.threads, fewer.threads);
             self.found =
-                vec![format!("{these} write {token:.2} and read {prompt:.2} times as fast as {those}")];
+                vec![format!("{these} generate {token:.2} and prefill {prompt:.2} times as fast as {those}")];
             lost = Gain { token: (lost.token * token).max(1.0), prompt: (lost.prompt * prompt).max(1.0) };
             if GAIN_MIN <= lost.token.max(lost.prompt) {
                 break;
@@ -167,8 +167,8 @@ mod tests {
         let machine = [(2, true, 10., 30.), (1, true, 13., 54.), (2, false, 12., 32.)];
         assert_eq!(
             finding(&Generate::default(), 2, &machine),
-            "2 threads that spin: 2 write 1.30 and read 1.80 times as fast as 1; spinning writes 1.20 times as fast \
-             (measured at load)"
+            "2 threads that spin: 2 generate 1.30 and prefill 1.80 times as fast as 1; spinning generates \
+             1.20 times as fast (measured at load)"
         );
     }
 
@@ -179,11 +179,11 @@ mod tests {
             [(16, true, 120., 300.), (8, true, 100., 310.), (4, true, 101., 600.), (8, false, 104., 320.)];
         assert_eq!(
             finding(&Generate::default(), 16, &machine),
-            "8 threads that do not spin: 8 write 1.01 and read 1.94 times as fast as 4; spinning writes 1.04 times as \
-             fast (measured at load)"
+            "8 threads that do not spin: 8 generate 1.01 and prefill 1.94 times as fast as 4; spinning \
+             generates 1.04 times as fast (measured at load)"
         );
         let tiny = [(3, true, 2., 2.), (2, true, 1., 2.), (1, true, 1., 2.)];
-        assert!(finding(&Generate::default(), 3, &tiny).starts_with("one thread: 2 write 1.00"));
+        assert!(finding(&Generate::default(), 3, &tiny).starts_with("one thread: 2 generate 1.00"));
     }
 
     #[test]
@@ -203,9 +203,9 @@ mod tests {
         assert_eq!(finding(&settings(Some(1), None), 8, &[]), "one thread: its settings say so");
         assert_eq!(finding(&settings(None, None), 1, &[]), "one thread: the machine has one core");
         let three = finding(&settings(Some(3), None), 8, &[(3, true, 10., 30.), (3, false, 15., 30.)]);
-        assert!(three.starts_with("3 threads that spin: spinning writes 1.50"), "{three}");
+        assert!(three.starts_with("3 threads that spin: spinning generates 1.50"), "{three}");
         let asleep = finding(&settings(None, Some(false)), 2, &[(2, false, 10., 30.), (1, false, 15., 60.)]);
-        assert!(asleep.starts_with("2 threads that do not spin: 2 write 1.50"), "{asleep}");
+        assert!(asleep.starts_with("2 threads that do not spin: 2 generate 1.50"), "{asleep}");
     }
 
     #[test]

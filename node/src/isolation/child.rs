@@ -37,7 +37,7 @@ pub(super) fn serve(stream: UnixStream) -> io::Result<()> {
     // As much stack as the node's own workers have: what ends one here would end one there.
     let thread = thread::Builder::new().name("lineside-isolated".to_owned()).stack_size(STACK_BYTES);
     let worked = thread.spawn(move || work(&order, from, &stream))?.join();
-    worked.unwrap_or_else(|_| Err(io::Error::other("the engine panicked")))
+    worked.unwrap_or_else(|_| Err(io::Error::other("the backend panicked")))
 }
 
 fn work(order: &Order, from: Incoming, to: &UnixStream) -> io::Result<()> {
@@ -58,7 +58,7 @@ fn work(order: &Order, from: Incoming, to: &UnixStream) -> io::Result<()> {
 fn open(order: &Order) -> Result<(Box<dyn Session>, OpenedModel), String> {
     let engine = OnnxRuntime::load(&order.library).map_err(|error| error.to_string())?;
     let opened = engine.open(&order.model, &order.options()).map_err(|error| error.to_string())?;
-    let session = opened.sessions.into_iter().next().ok_or("the engine gave no session")?;
+    let session = opened.sessions.into_iter().next().ok_or("the backend gave no session")?;
     let signature = session.signature().clone();
     let there = OpenedModel {
         inputs: signature.inputs,

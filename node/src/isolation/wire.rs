@@ -185,7 +185,7 @@ impl Received {
     pub(super) fn request(&self) -> io::Result<(&str, &[u8])> {
         match Message::decode(self.kind, &self.document).map_err(broken)? {
             Message::Request { method, params, .. } => Ok((method, params)),
-            other => Err(broken(format!("{other:?} is no request"))),
+            other => Err(broken(format!("{other:?} is not a request"))),
         }
     }
 
@@ -193,7 +193,7 @@ impl Received {
     pub(super) fn result<R: DeserializeOwned>(&self) -> io::Result<R> {
         match Message::decode(self.kind, &self.document).map_err(broken)? {
             Message::Response { result, .. } => decode_part(result).map_err(broken),
-            other => Err(broken(format!("{other:?} is no answer"))),
+            other => Err(broken(format!("{other:?} is not a response"))),
         }
     }
 

@@ -31,8 +31,8 @@ impl Loader {
         let need = measured.unwrap_or_else(|| file_bytes.saturating_mul(MEMORY_PER_FILE));
         self.fit(id, need).map_err(|(stays, max)| {
             format!(
-                "it takes about {} of memory, and of the {} that node.memory_max allows, models that are at work take \
-                 {}: ask again later, or allow more",
+                "it takes about {} of memory, and of the {} that node.memory_max allows, models in use take \
+                 {}: try again later, or raise the limit",
                 mebibytes(need),
                 mebibytes(max),
                 mebibytes(stays)
@@ -45,8 +45,7 @@ impl Loader {
         if let Err((stays, max)) = self.fit(id, 0) {
             let stays = mebibytes(stays);
             let max = mebibytes(max);
-            let reason =
-                format!("it takes, with the models that are at work, {stays}; node.memory_max is {max}");
+            let reason = format!("it takes, with the models in use, {stays}; node.memory_max is {max}");
             warn!(model = %id.name, version = %id.version, reason, "more memory is used than is allowed");
         }
     }
@@ -94,7 +93,8 @@ impl Loader {
         let ended = model.ended();
         drop(model);
         if !ended.within(EVICT_WAIT_MAX) {
-            warn!(model = %id.name, version = %id.version, "calls outlive their model, which had to make room");
+            warn!(model = %id.name, version = %id.version, "calls are still running on a model that was \
+                evicted to free memory");
         }
         info!(model = %id.name, version = %id.version, "unloaded to make room");
     }

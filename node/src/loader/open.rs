@@ -56,8 +56,7 @@ impl Loader {
             reopen: Arc::new(open),
             lost: self.when_lost(id, serial),
         };
-        Model::start(id.clone(), ready, &context)
-            .map_err(|error| format!("the system gives no more threads: {error}"))
+        Model::start(id.clone(), ready, &context).map_err(|error| format!("cannot start a thread: {error}"))
     }
 
     fn when_lost(&self, id: &VersionId, serial: u64) -> Arc<OnSessionLost> {

@@ -82,7 +82,7 @@ impl Loader {
     fn none_loaded(&self, name: &ModelName, failures: &[(ModelVersion, String)]) -> Fault {
         let reasons = failures.iter().map(|(version, reason)| {
             let kept = match self.parts.loaded_models.find(name, Some(*version)) {
-                Ok(_) => "; what was loaded before serves on",
+                Ok(_) => "; what was loaded before keeps serving",
                 Err(_) => "",
             };
             format!("{name} version {version}: {reason}{kept}")
@@ -113,7 +113,8 @@ impl Loader {
             let ended = model.ended();
             drop(model);
             if !ended.within(UNLOAD_WAIT_MAX) {
-                warn!(model = %id.name, version = %id.version, "calls outlive their unloaded model");
+                warn!(model = %id.name, version = %id.version, "calls are still running on an unloaded \
+                    model");
             }
             self.parts.loaded_models.set_aside(&id, ModelState::Unavailable, Some(UNLOADED));
             self.parts.loaded_models.withdraw_files(&id);

@@ -187,7 +187,7 @@ impl Rollout {
     pub(crate) fn waits_for(&self, now: Instant) -> Option<String> {
         let Some((_, begun)) = self.at else {
             return Some(match self.lacking.as_deref() {
-                None | Some([]) => "the other members are asked whether they have it".to_owned(),
+                None | Some([]) => "waiting for other nodes to load this version".to_owned(),
                 Some(lacking) => format!("{} still {} to load it", lacking.join(", "), have(lacking.len())),
             });
         };
@@ -236,7 +236,7 @@ impl Rollout {
         let (calls, failures) = self.counts();
         if failures >= FAILURES_MIN && calls <= failures.saturating_mul(CALLS_PER_FAILURE) {
             return Some(format!(
-                "{failures} of {calls} calls failed with it that the version before answers: {}",
+                "{failures} of {calls} calls failed that succeed with the previous version: {}",
                 self.fault
             ));
         }
@@ -245,7 +245,7 @@ impl Rollout {
         let usual = self.stable.lost as f64 / self.stable.total().max(1) as f64 * calls as f64;
         let most = usual + 3.0 * usual.sqrt() + LOST_MORE * calls as f64 + LOST_MIN;
         if most < lost as f64 {
-            return Some(format!("{lost} of {calls} calls had no answer in time"));
+            return Some(format!("{lost} of {calls} calls timed out"));
         }
         let (before, now) = (self.stable.median()?, self.candidate.median()?);
         (before * SLOWER_MAX + SLACK < now)
@@ -321,9 +321,9 @@ mod tests {
     #[test]
     fn a_version_that_fails_hangs_or_is_slow_goes_back_within_its_share() {
         for (new, told) in [
-            (Manner { fails: 1, ..GOOD }, "calls failed with it that the version before answers: a reason"),
-            (Manner { fails: 10, ..GOOD }, "calls failed with it"),
-            (Manner { loses: 1, ..GOOD }, "calls had no answer in time"),
+            (Manner { fails: 1, ..GOOD }, "calls failed that succeed with the previous version: a reason"),
+            (Manner { fails: 10, ..GOOD }, "calls failed that"),
+            (Manner { loses: 1, ..GOOD }, "calls timed out"),
             (Manner { takes: GOOD.takes * 3, ..GOOD }, "a run takes 60 ms, and 20 ms before"),
         ] {
             for seed in 0..20 {

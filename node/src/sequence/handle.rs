@@ -26,7 +26,7 @@ pub(super) struct Handles {
 /// Why a text is no state of this model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum HandleError {
-    #[error("is damaged, or no state: send the text as it came")]
+    #[error("is damaged, or not a state: send the string back unchanged")]
     Damaged,
     #[error("was made by another release of Lineside: begin again with sequence_start")]
     OtherRelease,

@@ -78,13 +78,13 @@ fn begin(
 ) -> Result<Generation, Fault> {
     let (params, prompt) = params.received(call.payload.clone())?;
     let generator = model.generator.as_ref().ok_or_else(|| {
-        let text = format!("{} writes no texts: it is no language model", model.id.name);
+        let text = format!("{} cannot generate text: it is not a language model", model.id.name);
         Fault::new(FaultCode::InvalidParams, text)
     })?;
     let sampling = params.sampling();
     let begun = params.begun.unwrap_or_default();
     if !begun.tokens.is_empty() && begun.files != files(model) {
-        let text = format!("the files of {} are not those that began the text", model.id.name);
+        let text = format!("the files of {} differ from those that started the generation", model.id.name);
         return Err(Fault::new(FaultCode::ModelUnavailable, text));
     }
     let request = GenerateRequest {
@@ -205,7 +205,7 @@ impl Text {
     async fn pass(&self, item: &GeneratedItem, reply: &mut Responder) -> Result<(), Stop> {
         let passed = timeout(self.patience, reply.item(item, PayloadBuilder::new())).await;
         let unread =
-            || Fault::new(FaultCode::Cancelled, "the text was given up: its caller does not read it");
+            || Fault::new(FaultCode::Cancelled, "the generation was aborted: its caller does not read it");
         Ok(passed.map_err(|_| Stop::Fault(unread()))??)
     }
 
@@ -215,7 +215,7 @@ impl Text {
             None => Fault::new(FaultCode::DeadlineExceeded, format!("no token came within {patience:?}")),
             Some(_) => Fault::new(
                 FaultCode::DeadlineExceededRunning,
-                format!("the text stopped: no further token came within {patience:?}"),
+                format!("the generation stalled: no further token came within {patience:?}"),
             ),
         })
     }

@@ -341,7 +341,7 @@ async fn a_queue_that_lets_nobody_wait_long_sends_calls_elsewhere() {
     let waiting = async {
         let (fault, report) = fault_of(&floor, x("press").within(HOURS)).await;
         assert_eq!((fault.code, fault.executed, fault.retryable), (FaultCode::Busy, Executed::No, true));
-        assert!(fault.message.contains("as long as the queue of press lets one wait"), "{fault}");
+        assert!(fault.message.contains("which is the queue timeout of press"), "{fault}");
         assert!(150_000 <= report.queue_us);
         // A caller with less time than that keeps its own.
         let (fault, _) = fault_of(&floor, x("press").within(ms(75))).await;
@@ -355,7 +355,7 @@ async fn a_queue_that_lets_nobody_wait_long_sends_calls_elsewhere() {
     let refused = async {
         let (fault, _) = fault_of(&floor, x("press").within(HOURS)).await;
         assert_eq!(fault.code, FaultCode::Busy);
-        assert!(fault.message.contains("longer than the queue of press lets a request wait"), "{fault}");
+        assert!(fault.message.contains("longer than the queue timeout of press"), "{fault}");
         assert_eq!(count_of(&floor, "press").await.rejected, 1);
     };
     while_press_runs(&workshop, &floor, refused).await;

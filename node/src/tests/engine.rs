@@ -358,7 +358,7 @@ fn a_model_that_does_not_open_says_what_to_do() {
     assert!(told.contains("copy weights.bin beside the model"), "{told}");
     bench.put("weights.bin", b"12");
     let told = bench.refused(&far);
-    assert!(told.contains("is cut"), "{told}");
+    assert!(told.contains("is truncated"), "{told}");
 
     let complex = [("x", Type::Row(COMPLEX64))];
     let complex = Network {
@@ -480,7 +480,7 @@ fn a_matrix_product_gains_by_joining() {
     assert_eq!(found.unfit, None);
     assert_eq!(found.timings.iter().map(|(rows, _)| *rows).collect::<Vec<_>>(), [1, 4, 16]);
     let decision = measure::decide(&found, &Batching::default()).unwrap();
-    assert!(1 < decision.max_size && decision.finding.starts_with("joined up to"), "{decision:?} {found:?}");
+    assert!(1 < decision.max_size && decision.finding.starts_with("batched up to"), "{decision:?} {found:?}");
 }
 
 #[test]

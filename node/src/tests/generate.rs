@@ -228,7 +228,7 @@ fn a_cache_that_is_too_small_for_the_context_says_what_it_holds() {
     let info = small.generator.info();
     assert_eq!((info.context, info.slots), (200, 8));
     assert!(info.diagnostics[0].contains("300 tokens is cut to the 200"), "{info:?}");
-    assert!(info.diagnostics[1].contains("holds 8 texts of 25 tokens"), "{info:?}");
+    assert!(info.diagnostics[1].contains("holds 8 generations of 25 tokens"), "{info:?}");
 }
 
 #[tokio::test]

@@ -103,7 +103,7 @@ async fn a_version_that_does_not_load_leaves_the_old_one_and_says_why() {
 
     workshop.put("press/1/model.onnx", "scrap, too");
     let note = || floor.state("press", 1).reason.unwrap_or_default();
-    eventually("the note", || note().contains("what was loaded before serves on")).await;
+    eventually("the note", || note().contains("what was loaded before keeps serving")).await;
     assert_eq!(floor.send(x("press")).await.unwrap().version, ModelVersion(1));
 
     workshop.put("press/2/model.onnx", "echo");

@@ -75,7 +75,7 @@ async fn a_broken_version_goes_back_without_a_failed_call_and_stays_so_until_a_p
     let versions = call_until(&running, &[(1, READY), (2, UNAVAILABLE)]).await;
     assert!(versions.iter().all(|version| *version == 1));
     let reason = running.state("press", 2).reason.unwrap();
-    assert!(reason.starts_with("version 1 serves again") && reason.contains("it always fails"), "{reason}");
+    assert!(reason.starts_with("rolled back to version 1") && reason.contains("it always fails"), "{reason}");
     let told = running.state("press", 2).engine.unwrap().rollout.unwrap();
     assert_eq!((told.state, told.from), (RolloutState::Back, ModelVersion(1)));
     drop(running);
@@ -185,7 +185,7 @@ async fn a_version_serves_only_with_the_answers_that_lie_beside_it() {
     put(&workshop, 2, "echo", &[("golden/part-7.json", &golden("[1, 3]"))]);
     eventually("the one before", || listed(&floor) == [(1, READY), (2, UNAVAILABLE)]).await;
     let reason = floor.state("press", 2).reason.unwrap();
-    assert_eq!(reason, "golden/part-7.json: the output \"y\" is 2.5 at place 1, and should be 3");
+    assert_eq!(reason, "golden/part-7.json: the output \"y\" is 2.5 at index 1, and should be 3");
     workshop.put("press/2/golden/part-7.json", &golden("[1.0005, 2.5]"));
     eventually("the new one", || listed(&floor) == [(2, READY)]).await;
 }

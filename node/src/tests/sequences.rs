@@ -156,7 +156,7 @@ async fn a_caller_takes_its_state_to_another_node() {
     assert_eq!(press.send(x(&[8.0]).tensor(state(&answer))).await.unwrap().floats("total"), [11.0]);
     let lost = fault(&press, x(&[1.0]).session("one")).await;
     assert_eq!(lost.code, FaultCode::SequenceLost);
-    assert!(lost.message.contains("loaded anew"), "{lost}");
+    assert!(lost.message.contains("loaded again"), "{lost}");
     drop(home);
 }
 

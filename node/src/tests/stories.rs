@@ -157,7 +157,7 @@ async fn a_panic_costs_one_call_and_the_session_is_replaced() {
     for _ in 0..3 {
         let fault = floor.send(x("press")).await.unwrap_err();
         assert_eq!(fault.code, FaultCode::Internal);
-        assert!(fault.message.contains("the engine panicked while press ran"), "{fault}");
+        assert!(fault.message.contains("the backend panicked while press ran"), "{fault}");
     }
     eventually("the last replacement", || workshop.opened() == 2 + 3).await;
     workshop.put("press.onnx", "scrap");
@@ -279,7 +279,7 @@ async fn a_bad_new_file_does_not_take_the_old_model_down() {
     workshop.put("press.onnx", "scrap");
     let fault = floor.load("press").await.unwrap_err();
     assert_eq!(fault.code, FaultCode::ModelRejected);
-    assert!(fault.message.contains("serves on"), "{fault}");
+    assert!(fault.message.contains("keeps serving"), "{fault}");
     assert!(is_echo(&floor.send(x("press")).await.unwrap()));
     workshop.put("weld.onnx", "scrap");
     assert_eq!(floor.load("weld").await.unwrap_err().code, FaultCode::ModelRejected);

@@ -93,7 +93,7 @@ async fn outputs_come_as_their_classes_where_that_is_asked_for() {
     refused(&floor.send(plain.clone().classes("y", 0)).await.unwrap_err(), "ask for at least 1");
     refused(
         &floor.send(plain.clone().classes("z", 1)).await.unwrap_err(),
-        "\"z\" are asked for, which is no output",
+        "\"z\" are asked for, which is not an output",
     );
     assert_eq!(floor.send(plain).await.unwrap().floats("y")[1], 0.7);
 }

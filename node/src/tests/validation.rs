@@ -140,18 +140,18 @@ fn every_way_to_die_is_told_with_a_remedy_and_not_kept() {
     let short = Duration::from_millis(100);
     let endless = bench.refused(&shell("sleep 1000", short));
     assert!(
-        endless.contains("did not end within 100ms") && endless.contains("node.trial_time_max"),
+        endless.contains("did not finish within 100ms") && endless.contains("node.trial_time_max"),
         "{endless}"
     );
     let code = bench.refused(&shell("echo no such command >&2; exit 2", PATIENCE));
-    assert!(code.contains("code 2 and without a finding: no such command"), "{code}");
+    assert!(code.contains("code 2 and without a result: no such command"), "{code}");
     let mute = bench.refused(&shell("exit 0", PATIENCE));
-    assert!(mute.contains("without a finding"), "{mute}");
+    assert!(mute.contains("without a result"), "{mute}");
     let bad = bench.refused(&shell("cat > /dev/null; echo '{\"Bad\":\"opset 99\"}'", PATIENCE));
     assert_eq!(bad, "opset 99");
     // Without an end, and without a reader that keeps it.
     let chatty = bench.refused(&shell("yes; ", Duration::from_millis(300)));
-    assert!(chatty.contains("did not end"), "{chatty}");
+    assert!(chatty.contains("did not finish"), "{chatty}");
     let absent = ValidationConfig { program: "/no/such/program".into(), ..shell("", PATIENCE) };
     let absent = bench.refused(&absent);
     assert!(
@@ -199,7 +199,7 @@ fn a_real_model_kills_a_real_child_and_nobody_else() {
     let model = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/seeds/model/aborts.onnx");
     let bench = Bench::with(&fs::read(model).unwrap());
     let told = bench.refused(&real(PATIENCE, 8 * GIB));
-    assert!(told.starts_with("the model killed its trial (signal 6, SIGABRT)"), "{told}");
+    assert!(told.starts_with("the model crashed its validation run (signal 6, SIGABRT)"), "{told}");
 }
 
 #[test]
@@ -216,14 +216,14 @@ fn the_limit_on_memory_holds_what_a_warm_up_takes() {
     fs::write(bench.home.path().join("x.toml"), settings).unwrap();
     bench.try_out(&real(PATIENCE, GIB), "lib 1", None).unwrap();
     let told = bench.refused(&real(PATIENCE, GIB / 8));
-    assert!(told.contains("a trial may take 128 MiB: raise node.trial_memory_max"), "{told}");
+    assert!(told.contains("a validation run may take 128 MiB: raise node.trial_memory_max"), "{told}");
 }
 
 #[test]
 fn a_model_that_takes_all_memory_takes_its_trials_alone() {
     let bench = Bench::with(&hungry());
     let told = bench.refused(&real(PATIENCE, 4 * GIB));
-    assert!(told.contains("a trial may take 4096 MiB: raise node.trial_memory_max"), "{told}");
+    assert!(told.contains("a validation run may take 4096 MiB: raise node.trial_memory_max"), "{told}");
 }
 
 /// Counts in a loop to a number that nobody lives to see.
@@ -257,7 +257,7 @@ fn endless() -> Vec<u8> {
 fn a_model_that_never_ends_takes_its_trials_time_alone() {
     let bench = Bench::with(&endless());
     let told = bench.refused(&real(Duration::from_secs(2), 8 * GIB));
-    assert!(told.contains("did not end within 2s") && told.contains("node.trial_time_max"), "{told}");
+    assert!(told.contains("did not finish within 2s") && told.contains("node.trial_time_max"), "{told}");
 }
 
 #[tokio::test]
@@ -275,7 +275,9 @@ async fn a_model_that_aborts_at_load_leaves_the_node_serving() {
 
     let bad = floor.state("bad", 1);
     assert_eq!(bad.state, ModelState::Unavailable);
-    assert!(bad.reason.is_some_and(|reason| reason.contains("killed its trial (signal 6, SIGABRT)")));
+    assert!(
+        bad.reason.is_some_and(|reason| reason.contains("crashed its validation run (signal 6, SIGABRT)"))
+    );
     assert_eq!(floor.load("bad").await.unwrap_err().code, FaultCode::ModelRejected);
     let answer = floor.send(Request::of("good").floats("x", &[2], &[1.0, 2.0])).await.unwrap();
     assert_eq!(answer.floats("y"), [1.0, 2.0]);

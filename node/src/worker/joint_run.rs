@@ -156,7 +156,7 @@ impl Work<'_> {
                 if scheduler.join_at_most(1) {
                     warn!(
                         model = %id.name, version = %id.version, %reason,
-                        "the model does not treat rows one by one: its requests are not joined any more"
+                        "the model does not treat rows independently: its requests are no longer batched"
                     );
                 }
             }

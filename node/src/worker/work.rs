@@ -114,7 +114,7 @@ impl Work<'_> {
     }
 
     pub(super) fn panicked(self) -> Fault {
-        let text = format!("the engine panicked while {} ran; see the node's log", self.post.id.name);
+        let text = format!("the backend panicked while {} ran; see the node's log", self.post.id.name);
         Fault::new(FaultCode::Internal, text)
     }
 
@@ -126,10 +126,10 @@ impl Work<'_> {
             }
             TaskError::Run(RunError::Killed(end)) => {
                 let version = self.post.id.version;
-                warn!(model = %name, %version, end, "an input has ended the process that this model has for itself");
+                warn!(model = %name, %version, end, "an input crashed the process of this isolated model");
                 let text = format!(
-                    "{name} crashed on this input and ended the process that ran it ({end}); no other call was harmed, and \
-                     another try would end the same way"
+                    "{name} crashed on this input and ended the process that ran it ({end}); no other call \
+                     was affected, and a retry would fail the same way"
                 );
                 // Not "yes", which asks for another node's opinion: it would lose a process, too.
                 Fault { executed: Executed::Maybe, ..Fault::new(FaultCode::InferenceFailed, text) }
@@ -143,7 +143,7 @@ impl Work<'_> {
                 Fault { executed: if ran { Executed::Yes } else { Executed::No }, ..fault }
             }
             TaskError::Outputs(reason) => {
-                let text = format!("{name} ran, and what it gave is not what its model.toml says: {reason}");
+                let text = format!("{name} ran, but its outputs do not match its model.toml: {reason}");
                 Fault::new(FaultCode::InferenceFailed, text)
             }
             TaskError::Stopped(fault) if ran => fault,
@@ -211,7 +211,7 @@ pub(super) fn still_wanted(job: &QueuedRequest) -> Result<(), Fault> {
         return Err(cancelled());
     }
     if job.deadline <= Instant::now() {
-        let text = "the time ran out while the call ran; what was left of it was not run";
+        let text = "the request timed out while it ran; the rest of it was not run";
         return Err(Fault::new(FaultCode::DeadlineExceededRunning, text));
     }
     Ok(())

@@ -69,7 +69,7 @@ impl ShapeLimits {
         if elements <= max {
             Ok(())
         } else {
-            let text = format!("the inputs of {model} have {elements} elements: at most {max} are taken");
+            let text = format!("the inputs of {model} have {elements} elements: at most {max} are allowed");
             Err(Fault::new(FaultCode::LimitExceeded, text))
         }
     }
@@ -147,7 +147,7 @@ fn within_limits(given: &[Tensor]) -> Result<(), Fault> {
     let texts = given.iter().filter(|tensor| tensor.datatype == Datatype::Bytes);
     let texts = texts.map(|tensor| tensor.shape.elements()).fold(0, u64::saturating_add);
     if texts > TEXTS_MAX {
-        let text = format!("the inputs hold {texts} texts: at most {TEXTS_MAX} are taken");
+        let text = format!("the inputs hold {texts} strings: at most {TEXTS_MAX} are allowed");
         return Err(Fault::new(FaultCode::LimitExceeded, text));
     }
     // A tensor without elements takes no bytes, whatever its other dimensions are, but a model that sums over the empty
@@ -199,7 +199,7 @@ fn texts(model: &ModelName, name: &str, tensor: &Tensor) -> Result<(), Fault> {
     match elements.iter().position(|element| std::str::from_utf8(element).is_err()) {
         None => Ok(()),
         Some(at) => Err(invalid(format!(
-            "element {at} of the input {name:?} of {model} is no text: ONNX takes UTF-8"
+            "element {at} of the input {name:?} of {model} is not UTF-8, which ONNX requires"
         ))),
     }
 }

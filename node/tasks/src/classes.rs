@@ -41,7 +41,7 @@ pub(crate) fn largest(
     let texts = rows.unwrap_or(1).saturating_mul(taken);
     if texts > TEXTS_MAX {
         return Err(RunError::Failed(format!(
-            "{taken} classes of {} rows are more than the {TEXTS_MAX} that an answer holds",
+            "{taken} classes of {} rows are more than the {TEXTS_MAX} that a response holds",
             rows.unwrap_or(1)
         )));
     }

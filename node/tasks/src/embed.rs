@@ -129,7 +129,7 @@ impl Handler for Embedder {
             [count] if *count == 0 => return Err(invalid("there is no text: send at least one".to_owned())),
             [count] if *count <= TEXTS_MAX => *count,
             [count] => {
-                let text = format!("{count} texts: at most {TEXTS_MAX} are taken in one call");
+                let text = format!("{count} texts: at most {TEXTS_MAX} are allowed in one call");
                 return Err(Fault::new(FaultCode::LimitExceeded, text));
             }
             shape => return Err(invalid(format!("texts are a list, but the shape {shape:?} was sent"))),
@@ -305,11 +305,7 @@ impl Embedder {
                 self.words.tokens(&format!("{}{text}", self.prefix), overflow)?
             }
         };
-        if tokens.is_empty() {
-            Err("it has no tokens: nothing has no embedding".to_owned())
-        } else {
-            Ok(tokens)
-        }
+        if tokens.is_empty() { Err("it has no tokens, and so no embedding".to_owned()) } else { Ok(tokens) }
     }
 
     /// The inputs for a group of texts, filled up to `length`.
@@ -378,7 +374,7 @@ impl Embedder {
             if vector.iter().all(|value| value.is_finite()) {
                 Ok(vector)
             } else {
-                Err(TaskError::Outputs(format!("the vector of text {at} holds what is no number")))
+                Err(TaskError::Outputs(format!("the vector of text {at} holds NaN or infinity")))
             }
         };
         group.iter().zip(values.chunks_exact(stride.max(1))).map(one).collect()
@@ -404,7 +400,7 @@ fn inputs(fit: ModelContext<'_>) -> Result<Vec<(usize, TensorSpec)>, SettingErro
     if inputs.iter().any(|(which, _)| *which == 0) {
         Ok(inputs)
     } else {
-        wrong(format!("the model has no input {}: it is no model of texts", INPUTS[0]))
+        wrong(format!("the model has no input {}: it is not a text embedding model", INPUTS[0]))
     }
 }
 

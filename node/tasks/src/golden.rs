@@ -94,7 +94,7 @@ fn answer(
     }
     let text = fs::read(file).map_err(|error| error.to_string())?;
     let Golden { inputs, outputs, tolerance } = serde_json::from_slice(&text)
-        .map_err(|error| format!("a request and the outputs of its answer are wanted: {error}"))?;
+        .map_err(|error| format!("expected a request and the outputs of its response: {error}"))?;
     let given = inputs.iter().map(|input| tensor(input, &signature.inputs)).collect::<Result<Vec<_>, _>>()?;
     let wanted: Vec<_> = outputs.iter().map(|output| output.name.clone()).collect();
     let limits = ShapeLimits::new(&ModelLimits::default(), signature.inputs.iter());
@@ -118,7 +118,7 @@ fn tensor(golden: &GoldenTensor, specs: &[TensorSpec]) -> Result<Tensor, String>
     flatten(data, &mut elements);
     let shape = shape.clone().unwrap_or_else(|| dims(data));
     let bytes =
-        bytes(datatype, &elements).ok_or_else(|| format!("the data of {name:?} are no {datatype}"))?;
+        bytes(datatype, &elements).ok_or_else(|| format!("the data of {name:?} are not {datatype}"))?;
     Tensor::new(name.clone(), datatype, shape, bytes.into()).map_err(|error| format!("{name:?}: {error}"))
 }
 
@@ -178,7 +178,7 @@ fn compare(expected: &Tensor, answer: &Tensor, tolerance: f32) -> Result<(), Str
         return Err(format!("has the shape {given:?}, and should have {wanted:?}"));
     }
     let differs = |at: usize, given: &dyn std::fmt::Display, wanted: &dyn std::fmt::Display| {
-        Err(format!("is {given} at place {at}, and should be {wanted}"))
+        Err(format!("is {given} at index {at}, and should be {wanted}"))
     };
     if let (Some(wanted), Some(given)) = (floats(expected), floats(answer)) {
         // NaN is near to nothing.

@@ -239,7 +239,7 @@ impl Tasks {
             let Some(at) = at else {
                 let name = clipped(name, 64);
                 return Err(invalid(format!(
-                    "classes of {name:?} are asked for, which is no output of this call"
+                    "classes of {name:?} are asked for, which is not an output of this call"
                 )));
             };
             let datatype = signature.outputs[fitting.wanted[at]].datatype;

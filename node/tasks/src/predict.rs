@@ -212,7 +212,10 @@ impl Predictor {
         }
         // A part is not judged by what is no number.
         if let Some(at) = scores.iter().position(|score| !score.is_finite()) {
-            return Err(TaskError::Outputs(format!("its score {at} is {}, which is no number", scores[at])));
+            return Err(TaskError::Outputs(format!(
+                "its score {at} is {}, which is not a number",
+                scores[at]
+            )));
         }
         let count = sent.top_k.unwrap_or(self.top_k) as usize;
         Ok(self.prediction.of_scores(&scores, count, sent.threshold.or(self.threshold)))

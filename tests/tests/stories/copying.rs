@@ -124,9 +124,13 @@ async fn a_model_comes_by_http_and_is_refused_under_a_version_that_is_taken() {
     let other = Path::new(env!("CARGO_MANIFEST_DIR")).join("../models/test/slow-add/1/model.onnx");
     let other = fs::read(other).unwrap();
     let refused = http.put("/v2/repository/models/sum/versions/1", &other).await.unwrap();
-    assert!(refused.status == 400 && refused.text().contains("another file already"), "{}", refused.text());
+    assert!(
+        refused.status == 400 && refused.text().contains("already exists with different content"),
+        "{}",
+        refused.text()
+    );
     let refused = http.put("/v2/repository/models/SUM", &other).await.unwrap();
-    assert!(refused.status == 400 && refused.text().contains("capital letters"), "{}", refused.text());
+    assert!(refused.status == 400 && refused.text().contains("letter case"), "{}", refused.text());
 }
 
 #[tokio::test]

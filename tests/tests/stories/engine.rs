@@ -308,7 +308,7 @@ async fn a_gateway_behind_which_no_model_serves_takes_no_work_and_a_repository_t
         if is_told { Ok(()) } else { Err(format!("{told:?}")) }
     })
     .await;
-    assert_eq!(add_by_http(&mut http, SUM, &[]).await.unwrap().status, 200, "what is loaded serves on");
+    assert_eq!(add_by_http(&mut http, SUM, &[]).await.unwrap().status, 200, "loaded models keep serving");
     fs::rename(&away, floor.models()).unwrap();
     eventually("status is well", PATIENCE, async || {
         let told = floor.lineside("press", &["status"]).await;

@@ -21,7 +21,7 @@ async fn after_company_holidays_every_machine_comes_back_by_itself() {
     floor.restart_all_at_once_as(|plan| clock.on(plan)).await;
     floor.formed().await;
     for name in ["press", "weld"] {
-        floor.member(name).logs(PATIENCE, &["the certificate had ended", "this member is back"]).await;
+        floor.member(name).logs(PATIENCE, &["renewed the expired certificate", "this member is back"]).await;
     }
     let mut http = floor.http("press");
     let sum = add_by_http(&mut http, Addends::new(2.0, 3.0), &[]).await.unwrap();
@@ -78,6 +78,6 @@ async fn where_it_is_not_allowed_a_certificate_that_ended_stays_over() {
     let clock = WrongClock::ahead(&floor.path("."), 30 * DAY);
     floor.watch_at(30 * DAY);
     floor.restart_all_at_once_as(|plan| clock.on(plan)).await;
-    floor.member("weld").logs(PATIENCE, &["ERROR", "does not renew it", "join anew"]).await;
+    floor.member("weld").logs(PATIENCE, &["ERROR", "does not renew it", "join again"]).await;
     floor.sees("office", "office", "is alone", |row| row.state == "alive").await;
 }

@@ -57,7 +57,7 @@ async fn an_input_that_ends_its_process_ends_each_node_once_at_most_and_then_har
     floor.formed().await;
     let listed = floor.lineside("press", &["models"]).await;
     for name in ["press", "weld"] {
-        let words = format!("{name}: an input has ended its process (signal 8, SIGFPE)");
+        let words = format!("{name}: an input crashed its process (signal 8, SIGFPE)");
         assert!(listed.stdout.contains(&words), "{}", listed.stdout);
     }
     assert_eq!(listed.stdout.matches("its process").count(), 2, "{}", listed.stdout);

@@ -77,7 +77,7 @@ async fn a_killed_gateway_loses_no_job_that_got_a_receipt() {
         if job["attempts"] != 1 {
             twice += 1;
             let reason = job["failures"][0]["reason"].as_str().unwrap_or_default();
-            assert_eq!(reason, "this member ended while it ran", "{job}");
+            assert_eq!(reason, "this member stopped while the job ran", "{job}");
         }
     }
     // The only session of the cluster ran one job at most when the gateway was killed.

@@ -10,7 +10,7 @@ use lineside_tests::{Floor, Http, PATIENCE, Plan, eventually};
 use lineside_wire::Role;
 
 /// What a member says of an authority that it cannot read.
-const UNREADABLE: &str = "cannot read the cluster's authority";
+const UNREADABLE: &str = "cannot read the cluster's CA";
 
 /// The service has the authority's key. It runs no models: ONNX Runtime may lie where only root finds it.
 async fn service() -> Floor {

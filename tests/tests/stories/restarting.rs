@@ -139,8 +139,8 @@ async fn damaged_state_that_can_be_made_anew_costs_a_warning_and_no_token() {
 
     floor.restart("weld").await;
     floor.formed().await;
-    floor.member("weld").logs(PATIENCE, &["the count of starts is damaged"]).await;
-    floor.member("weld").logs(PATIENCE, &["the kept time cannot be read"]).await;
+    floor.member("weld").logs(PATIENCE, &["the start counter is damaged"]).await;
+    floor.member("weld").logs(PATIENCE, &["the saved time cannot be read"]).await;
     assert!(state.join("epoch.damaged").exists());
 }
 

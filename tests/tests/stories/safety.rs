@@ -93,7 +93,7 @@ async fn a_model_that_aborts_at_load_leaves_the_node_serving() {
         let model = model(name);
         assert_eq!(model["state"], "UNAVAILABLE", "{model}");
         let reason = model["reason"].as_str().unwrap();
-        let words = "the model killed its trial (signal 6, SIGABRT)";
+        let words = "the model crashed its validation run (signal 6, SIGABRT)";
         assert!(reason.contains(words) && reason.contains(last), "{model}");
     }
     for name in ["add", "shallow"] {
@@ -113,7 +113,7 @@ async fn a_model_that_takes_all_memory_and_one_that_never_ends_leave_the_node_se
     floor.start_all([Plan::gateway("gateway"), press]).await;
 
     let model = listed(&floor).await;
-    for (name, words) in [("hungry", "node.trial_memory_max"), ("endless", "did not end within 4s")] {
+    for (name, words) in [("hungry", "node.trial_memory_max"), ("endless", "did not finish within 4s")] {
         let model = model(name);
         assert_eq!(model["state"], "UNAVAILABLE", "{model}");
         assert!(model["reason"].as_str().is_some_and(|reason| reason.contains(words)), "{model}");

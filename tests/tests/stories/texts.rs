@@ -291,7 +291,7 @@ async fn what_makes_no_sense_is_refused_and_the_texts_of_others_go_on() {
         ("/v1/completions", prompt(json!({"max_tokens": 0})), "max_tokens"),
         ("/v1/completions", prompt(json!({"max_tokens": 1_000_000_000})), "has room for"),
         ("/v1/completions", prompt(json!({"stop": "x".repeat(10_000)})), "10000 bytes"),
-        ("/v1/chat/completions", role("robot"), "is no role"),
+        ("/v1/chat/completions", role("robot"), "is not a message role"),
         // The template's own words.
         ("/v1/chat/completions", role("tool"), "talk calls no tools"),
     ] {
@@ -327,9 +327,11 @@ async fn a_text_may_have_the_whole_cache_and_short_ones_share_it() {
     floor.start(Plan::up("press")).await;
     floor.formed().await;
     let listed = floor.lineside("press", &["models", "talk"]).await.stdout;
-    for words in
-        ["of at most 4096 tokens", "holds 8 texts of 1024 tokens", "2 threads that do not spin: its settings"]
-    {
+    for words in [
+        "of at most 4096 tokens",
+        "holds 8 generations of 1024 tokens",
+        "2 threads that do not spin: its settings",
+    ] {
         assert!(listed.contains(words), "{words}: {listed}");
     }
 

@@ -209,10 +209,7 @@ fn read(frame: &Frame) -> Result<(RequestId, Call), (Option<RequestId>, Fault)> 
 }
 
 fn too_often(wait: Duration) -> Fault {
-    let text = format!(
-        "too many tries to join from this address; the next one is taken in {} s",
-        wait.as_secs() + 1
-    );
+    let text = format!("too many join attempts from this address; try again in {} s", wait.as_secs() + 1);
     Fault::new(FaultCode::RateLimited, text)
         .retry_after_ms(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX))
 }

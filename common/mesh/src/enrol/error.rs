@@ -31,9 +31,9 @@ impl fmt::Debug for Fingerprint {
 pub enum JoinError {
     /// Another authority than the token's is behind the address. Nothing was sent.
     #[error(
-        "the token is for the cluster whose authority has the fingerprint {expected}, and {address} shows {}: it is \
-         another cluster's machine, or somebody is in between. Nothing was sent, and the token can still be used: check the \
-         address",
+        "the token is for the cluster whose CA has the fingerprint {expected}, and {address} shows {}: it is \
+         another cluster's machine, or the connection is intercepted. Nothing was sent, and the token can \
+         still be used: check the address",
         shown(*found)
     )]
     WrongAuthority {
@@ -46,8 +46,9 @@ pub enum JoinError {
     },
     /// The member there does not have the authority's key. Nothing was sent.
     #[error(
-        "the machine at {address} does not have the authority's key, or cannot use it (its log says so), and lets nobody \
-         join. Nothing was sent, and the token can still be used: give the address of the machine that made it"
+        "the machine at {address} does not have the CA key, or cannot use it (see its log), and lets nobody \
+         join. Nothing was sent, and the token can still be used: give the address of the machine that made \
+         it"
     )]
     NotAHolder {
         /// The address that was dialled.
@@ -73,7 +74,7 @@ pub enum JoinError {
     },
     /// There were too many tries from this address, or there are too many at once. The request was not looked at.
     #[error(
-        "{address} takes no more tries to join for now. The token can still be used: try again in {} s",
+        "{address} accepts no more join attempts for now. The token can still be used: try again in {} s",
         retry_after.as_secs().max(1)
     )]
     RateLimited {
@@ -101,7 +102,7 @@ pub enum JoinError {
         reason: String,
     },
     /// The connection broke after the request was sent.
-    #[error("lost {address} before its answer ({reason}). {}", spent(true))]
+    #[error("lost {address} before its response ({reason}). {}", spent(true))]
     Lost {
         /// The address that was asked.
         address: SocketAddr,
@@ -110,7 +111,8 @@ pub enum JoinError {
     },
     /// The answer breaks the protocol.
     #[error(
-        "{address} sent an answer that breaks the protocol ({reason}): bring both machines to the same release. {}",
+        "{address} sent a response that breaks the protocol ({reason}): bring both machines to the same \
+         release. {}",
         spent(true)
     )]
     Protocol {
@@ -128,13 +130,13 @@ pub enum JoinError {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RenewExpiredError {
     /// The member there does not have the authority's key.
-    #[error("{address} does not have the authority's key")]
+    #[error("{address} does not have the CA key")]
     NotAHolder {
         /// The address that was dialled.
         address: SocketAddr,
     },
     /// It has too much to do, or this address asked too often.
-    #[error("{address} takes no more requests for now; the next one in {} s", retry_after.as_secs().max(1))]
+    #[error("{address} accepts no more requests for now; try again in {} s", retry_after.as_secs().max(1))]
     Busy {
         /// The address that was asked.
         address: SocketAddr,
@@ -171,9 +173,9 @@ impl RenewExpiredError {
                     None => Self::Refused { address, fault },
                 };
             }
-            JoinError::WrongAuthority { .. } => "another authority than this cluster's is there".to_owned(),
+            JoinError::WrongAuthority { .. } => "it has another CA than this cluster's".to_owned(),
             JoinError::Tls { by, refusal, .. } => refused(address, by, refusal),
-            JoinError::Timeout { within, .. } => format!("no answer within {within:?}"),
+            JoinError::Timeout { within, .. } => format!("no response within {within:?}"),
             JoinError::Unreachable { reason, .. }
             | JoinError::Lost { reason, .. }
             | JoinError::Protocol { reason, .. }
@@ -207,13 +209,13 @@ impl From<BindError> for JoinError {
 }
 
 fn shown(found: Option<Fingerprint>) -> String {
-    found.map_or_else(|| "no authority".to_owned(), |found| found.to_string())
+    found.map_or_else(|| "no CA".to_owned(), |found| found.to_string())
 }
 
 fn spent(sent: bool) -> &'static str {
     if sent {
-        "The token may be used by now: try again with the same one, and with a new one (`lineside token create`) \
-             when it is refused"
+        "The token may be used by now: try again with the same one, and with a new one (`lineside token \
+         create`) when it is rejected"
     } else {
         "Nothing was sent, and the token can still be used"
     }

@@ -188,7 +188,7 @@ impl Joiner<'_> {
         let frame = frame.ok_or("the other side finished the stream")?;
         match read_answer(&frame)? {
             Some((CALL, answer)) => Ok(answer),
-            Some(_) | None => Err("a frame came that answers nothing".to_owned()),
+            Some(_) | None => Err("received a frame that belongs to no call".to_owned()),
         }
     }
 

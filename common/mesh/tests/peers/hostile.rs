@@ -79,7 +79,7 @@ async fn who_does_not_read_its_answers_is_told_busy_in_time() {
             send.write_all(&raw_request(method::PING, &Empty {})).await.unwrap();
             send.finish().unwrap();
             let answer = recv.read_to_end(1 << 16).await.unwrap();
-            if String::from_utf8_lossy(&answer).contains("not read") {
+            if String::from_utf8_lossy(&answer).contains("not being read") {
                 return;
             }
         }
@@ -111,7 +111,7 @@ async fn who_sends_much_at_once_and_never_ends_it_is_told_busy() {
         send.write_all(&[frame(100_000), vec![7; 100_000]].concat()).await.unwrap();
         send.finish().unwrap();
         let answer = timeout(PATIENCE, recv.read_to_end(1 << 20)).await.expect("an answer comes").unwrap();
-        String::from_utf8_lossy(&answer).contains("more tensors at once")
+        String::from_utf8_lossy(&answer).contains("more tensor data at once")
     };
     // The streams have no order among them.
     let refused = async { while !answer().await {} };

@@ -63,7 +63,7 @@ async fn a_revoked_peer_is_closed_on_both_sides_and_cannot_come_back() {
     );
     let text = back.to_string();
     assert!(
-        text.starts_with("the node at 127.0.0.1:") && text.contains("refused your certificate"),
+        text.starts_with("the node at 127.0.0.1:") && text.contains("rejected your certificate"),
         "{text}"
     );
     let out = gateway.mesh.greet(weld.mesh.local_addr(), Some(weld_id)).await.unwrap_err();

@@ -114,7 +114,7 @@ impl<'a> Cursor<'a> {
     pub(super) fn end(&mut self) -> Result<(), Fault> {
         match self.next() {
             None => Ok(()),
-            Some(_) => Err(self.wrong(&format!("trailing characters behind the JSON, at byte {}", self.at))),
+            Some(_) => Err(self.wrong(&format!("trailing characters after the JSON, at byte {}", self.at))),
         }
     }
 

@@ -36,7 +36,8 @@ const LIST_CHARS_MAX: usize = 600;
 /// # Errors
 /// Says which inputs the model takes, where they are not all there, or what is wrong with one.
 pub fn parse(body: &[u8], model: &ModelInfo, version: Option<ModelVersion>) -> Result<InferRequest, Fault> {
-    let wrong = |error| invalid(format!("the body is no generate request: {}", excerpt(&format!("{error}"))));
+    let wrong =
+        |error| invalid(format!("the body is not a generate request: {}", excerpt(&format!("{error}"))));
     let mut fields: Object<'_, FIELDS_MAX> = serde_json::from_slice(body).map_err(wrong)?;
     if fields.0.len() > FIELDS_MAX {
         return Err(invalid(format!("there are more than {FIELDS_MAX} fields")));
@@ -305,7 +306,7 @@ mod tests {
             (r#"{"text_input":"x","gain":[1,2],"id":5}"#, "expected a string"),
             (r#"{"text_input":"x","gain":[1,2],"parameters":[]}"#, "expected an object"),
             ("[]", "expected an object"),
-            ("", "no generate request"),
+            ("", "not a generate request"),
         ] {
             let fault = parse(body.as_bytes(), &talk(), None).unwrap_err();
             assert!(fault.message.contains(expected), "{body}: {}", fault.message);

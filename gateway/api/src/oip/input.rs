@@ -223,7 +223,7 @@ impl Inputs {
             (None, None) => return Err(self.about(draft, "it has neither data nor binary_data_size")),
             (Some(size), None) => return Ok((shape, datatype, self.binary(draft, size)?)),
             (None, Some(Data::Elements(_))) if draft.base64 => {
-                return Err(self.about(draft, "data is no base64: it is no text"));
+                return Err(self.about(draft, "data is not base64: it is not a string"));
             }
             (None, Some(Data::Elements(bytes))) => bytes,
             (None, Some(Data::Unread(text))) if draft.base64 => self.base64(draft, text)?,
@@ -241,8 +241,8 @@ impl Inputs {
             Some(size) => Ok(self.binary.split_to(size)),
             None => {
                 let text = format!(
-                    "binary_data_size is {size}, but {} bytes are left behind the JSON (their start is said by \
-                     Inference-Header-Content-Length)",
+                    "binary_data_size is {size}, but {} bytes are left after the JSON \
+                     (Inference-Header-Content-Length gives their offset)",
                     self.binary.len()
                 );
                 Err(self.about(draft, &text))
@@ -252,10 +252,10 @@ impl Inputs {
 
     fn base64(&self, draft: &Draft<'_>, text: &RawValue) -> Result<Vec<u8>, Fault> {
         let wrong = |problem: &str| {
-            let text = format!("data is no base64 ({problem}): send text out of A-Z, a-z, 0-9, + and /");
+            let text = format!("data is not base64 ({problem}): use only A-Z, a-z, 0-9, + and /");
             self.about(draft, &text)
         };
-        let text: Text<'_> = serde_json::from_str(text.get()).map_err(|_| wrong("it is no text"))?;
+        let text: Text<'_> = serde_json::from_str(text.get()).map_err(|_| wrong("it is not a string"))?;
         self.has_room(text.0.len() as u64 / 4 * 3)?;
         BASE64.decode(text.0.as_bytes()).map_err(|error| wrong(&error.to_string()))
     }

@@ -35,8 +35,8 @@ pub fn parse(text: &[u8], datatype: Datatype, elements: u64) -> Result<Parsed, S
         Datatype::Bytes => each(text, elements, |text| string(text, out)),
         Datatype::Fp16 | Datatype::Bf16 => {
             return Err(format!(
-                "{datatype} has no form in JSON: send it as binary tensor data (`binary_data_size`), or as base64 of \
-                 its bytes (`\"encoding\":\"base64\"`)"
+                "{datatype} cannot be represented in JSON: send it as binary tensor data \
+                 (`binary_data_size`), or as base64 of its bytes (`\"encoding\":\"base64\"`)"
             ));
         }
     };
@@ -102,7 +102,9 @@ impl Problem {
             Self::TooMany => format!("the shape needs {elements} elements, but data has more"),
             Self::TooDeep => format!("data is nested deeper than {RANK_MAX} levels"),
             Self::Object => "data holds an object: use an array of elements".to_owned(),
-            Self::Broken(at) => format!("data is no JSON from its byte {at} on: use [1,2] or [[1],[2]]"),
+            Self::Broken(at) => {
+                format!("data is not valid JSON from its byte {at} on: use [1,2] or [[1],[2]]")
+            }
             Self::Ends => "EOF: the JSON ends within data".to_owned(),
         }
     }
@@ -125,7 +127,7 @@ fn takes(datatype: Datatype) -> String {
         Datatype::Fp16 | Datatype::Bf16 | Datatype::Fp32 | Datatype::Fp64 => {
             format!("{datatype} takes numbers within its range; NaN and infinity need binary tensor data")
         }
-        Datatype::Bytes => "BYTES takes strings; bytes that are no text need binary tensor data".to_owned(),
+        Datatype::Bytes => "BYTES takes strings; non-UTF-8 data needs binary tensor data".to_owned(),
     }
 }
 
@@ -295,10 +297,10 @@ mod tests {
             ("[1]", Datatype::Fp32, 2, "has 1"),
             ("[{}]", Datatype::Fp32, 1, "object"),
             ("[[[[[[[[[1]]]]]]]]]", Datatype::Fp32, 1, "deeper than 8"),
-            ("[1 2]", Datatype::Fp32, 2, "no JSON from its byte 3"),
-            ("[1,]", Datatype::Fp32, 2, "no JSON from its byte 3"),
-            ("[,1]", Datatype::Fp32, 1, "no JSON from its byte 1"),
-            ("[truex]", Datatype::Bool, 1, "no JSON from its byte 5"),
+            ("[1 2]", Datatype::Fp32, 2, "not valid JSON from its byte 3"),
+            ("[1,]", Datatype::Fp32, 2, "not valid JSON from its byte 3"),
+            ("[,1]", Datatype::Fp32, 1, "not valid JSON from its byte 1"),
+            ("[truex]", Datatype::Bool, 1, "not valid JSON from its byte 5"),
             ("[1", Datatype::Fp32, 1, "EOF"),
             ("[1,", Datatype::Fp32, 2, "EOF"),
             ("", Datatype::Fp32, 1, "EOF"),

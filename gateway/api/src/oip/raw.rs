@@ -60,7 +60,7 @@ fn dims(input: &TensorSpec, length: usize) -> Result<Vec<u64>, Fault> {
     let open = input.shape.iter().filter(|dim| **dim < 0).count();
     let batch_first = open == 2 && input.shape.first().is_some_and(|dim| *dim < 0);
     if open > 1 && !batch_first {
-        return Err(invalid(format!("the shape {:?} leaves more open than one dimension", input.shape)));
+        return Err(invalid(format!("the shape {:?} has more than one dynamic dimension", input.shape)));
     }
     let mut dims: Vec<u64> = input.shape.iter().map(|dim| u64::try_from(*dim).unwrap_or(1)).collect();
     let varying = input.shape.iter().rposition(|dim| *dim < 0);
@@ -71,7 +71,7 @@ fn dims(input: &TensorSpec, length: usize) -> Result<Vec<u64>, Fault> {
             Some(fixed) if fixed != 0 && (length as u64).is_multiple_of(fixed) => length as u64 / fixed,
             _ => {
                 let text =
-                    format!("{length} bytes are no multiple of what the shape {:?} needs", input.shape);
+                    format!("{length} bytes are not a multiple of what the shape {:?} needs", input.shape);
                 return Err(invalid(text));
             }
         };

@@ -163,7 +163,7 @@ pub fn parse(
 ) -> Result<InferRequest, Fault> {
     let beside = beside.into();
     let memory = beside.memory.clone();
-    let (envelope, inputs) = envelope(Cursor::new(json, "the body is no inference request"), beside)?;
+    let (envelope, inputs) = envelope(Cursor::new(json, "the body is not an inference request"), beside)?;
     understand(envelope, inputs, &memory, (model, version))
 }
 
@@ -302,7 +302,7 @@ pub(super) fn parameter(name: &str, value: &RawValue) -> Result<Option<Parameter
     serde_json::from_str(value.get()).map_err(|_| {
         let name = excerpt(name);
         let value = excerpt(value.get());
-        invalid(format!("the parameter {name:?} is {value}: use text, a number, true or false"))
+        invalid(format!("the parameter {name:?} is {value}: use a string, a number, true or false"))
     })
 }
 
@@ -358,7 +358,7 @@ fn affinity(parameters: &mut Parameters) -> Result<Option<String>, Fault> {
         }
         Some(_) => {
             let most = AFFINITY_BYTES_MAX;
-            Err(invalid(format!("the parameter \"affinity\" must be a text of at most {most} bytes")))
+            Err(invalid(format!("the parameter \"affinity\" must be a string of at most {most} bytes")))
         }
     }
 }
@@ -372,7 +372,7 @@ fn session(parameters: &Parameters) -> Result<Option<String>, Fault> {
         Some(Parameter::Text(text)) if text.len() <= NAME_BYTES_MAX => Ok(Some(text.clone())),
         Some(Parameter::Integer(number)) if *number > 0 => Ok(Some(number.to_string())),
         Some(Parameter::Unsigned(number)) => Ok(Some(number.to_string())),
-        Some(_) => Err(invalid("the parameter \"sequence_id\" must be a whole number or a short text")),
+        Some(_) => Err(invalid("the parameter \"sequence_id\" must be a whole number or a short string")),
     }
 }
 

@@ -149,8 +149,9 @@ pub(super) fn tensors(
 
 pub(super) fn to_json<T: Serialize>(body: &T, room: usize) -> Result<Vec<u8>, Fault> {
     let mut json = Vec::with_capacity(room);
-    serde_json::to_writer(&mut json, body)
-        .map_err(|error| Fault::new(FaultCode::Internal, format!("the answer does not fit JSON: {error}")))?;
+    serde_json::to_writer(&mut json, body).map_err(|error| {
+        Fault::new(FaultCode::Internal, format!("the response cannot be encoded as JSON: {error}"))
+    })?;
     Ok(json)
 }
 
@@ -161,7 +162,7 @@ const IN_BINARY: &str = "ask for binary output (parameters.binary_data of the ou
 /// Checks that JSON can hold a tensor; `remedy` says what to do where it cannot.
 pub(super) fn check(tensor: &Tensor, remedy: &str) -> Result<(), Fault> {
     let problem = match tensor.datatype {
-        Datatype::Fp16 | Datatype::Bf16 => Some("has a type without a form in JSON"),
+        Datatype::Fp16 | Datatype::Bf16 => Some("has a type that JSON cannot represent"),
         Datatype::Fp32 => floats(&tensor.bytes).any(|value| !value.is_finite()).then_some(NOT_FINITE),
         Datatype::Fp64 => doubles(&tensor.bytes).any(|value| !value.is_finite()).then_some(NOT_FINITE),
         Datatype::Bytes => {
@@ -169,7 +170,7 @@ pub(super) fn check(tensor: &Tensor, remedy: &str) -> Result<(), Fault> {
             elements
                 .iter()
                 .any(|element| std::str::from_utf8(element).is_err())
-                .then_some("holds bytes that are no text")
+                .then_some("holds non-UTF-8 data")
         }
         _ => None,
     };

@@ -70,7 +70,7 @@ pub(super) async fn embed_one(ctx: &mut RequestContext<'_>) -> Result<HttpRespon
     let (body, room) = ctx.json().await?;
     let OneRequest { model, prompt } = read(&body)?;
     if !prompt.get().starts_with('"') {
-        return Err(invalid("prompt must be a text: /api/embed takes several").into());
+        return Err(invalid("prompt must be a string: /api/embed takes several").into());
     }
     let vectors = Vectors::of(ctx, room, named(&model), prompt, EmbedOptions::default()).await?;
     let embedding = vectors.numbers()?.0.pop().unwrap_or_default();

@@ -123,10 +123,12 @@ pub(super) async fn generate(ctx: &mut RequestContext<'_>) -> Result<HttpRespons
         return Err(no_images().into());
     }
     if is_set(&suffix) || is_set(&template) {
-        return Err(invalid("suffix and template are not served: leave them out").into());
+        return Err(invalid("suffix and template are not supported: leave them out").into());
     }
     if context.is_some_and(|context| !context.is_empty()) {
-        return Err(invalid("context is not served: send the conversation as messages to /api/chat").into());
+        return Err(
+            invalid("context is not supported: send the conversation as messages to /api/chat").into()
+        );
     }
     let raw_json = |value| to_raw_value(&value).expect("texts are JSON");
     let text = prompt.filter(|prompt| !prompt.is_empty());
@@ -268,5 +270,5 @@ fn is_empty(list: &RawValue) -> bool {
 }
 
 fn no_images() -> Fault {
-    invalid("language models here read no images: send them to /v2/models/MODEL/predict")
+    invalid("language models here do not accept images: send them to /v2/models/MODEL/predict")
 }

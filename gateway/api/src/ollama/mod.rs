@@ -58,7 +58,7 @@ fn read<'a, T: serde::Deserialize<'a>>(body: &'a [u8]) -> Result<T, lineside_wir
     serde_json::from_slice(body).map_err(|error| {
         lineside_gateway_core::encoding::or_encoding(
             body,
-            lineside_gateway_core::errors::invalid(format!("the body is no such request: {error}")),
+            lineside_gateway_core::errors::invalid(format!("invalid request body: {error}")),
         )
     })
 }

@@ -75,8 +75,7 @@ pub async fn complete(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Reje
 
 async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<HttpResponse, Rejection> {
     let (body, room) = ctx.json().await?;
-    let wrong =
-        |error| encoding::or_encoding(&body, invalid(format!("the body is no such request: {error}")));
+    let wrong = |error| encoding::or_encoding(&body, invalid(format!("invalid request body: {error}")));
     let common: Common<'_> = serde_json::from_slice(&body).map_err(wrong)?;
     let name = common.model.as_deref();
     ctx.may(Permission::Infer, name)?;
@@ -165,7 +164,7 @@ fn prompts(json: &RawValue) -> Result<Vec<Prompt<'_>>, Fault> {
     if !inner.is_some_and(|inner| inner.starts_with(['"', '['])) {
         return Ok(vec![Prompt::Text { prompt: json }]);
     }
-    let forms = "prompt must be a text, a list of texts, a list of tokens, or a list of lists of tokens";
+    let forms = "prompt must be a string, a list of strings, a list of tokens, or a list of lists of tokens";
     let prompts: lineside_gateway_core::bounded::List<&RawValue, PROMPTS_MAX> =
         serde_json::from_str(json.get()).map_err(|_| invalid(forms))?;
     if prompts.0.len() > PROMPTS_MAX {

@@ -48,7 +48,7 @@ enum Encoding {
 pub async fn embeddings(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     let (body, room) = ctx.json().await?;
     let request: Request<'_> = serde_json::from_slice(&body).map_err(|error| {
-        encoding::or_encoding(&body, invalid(format!("the body is no embeddings request: {error}")))
+        encoding::or_encoding(&body, invalid(format!("the body is not an embeddings request: {error}")))
     })?;
     let encoding = encoding(request.encoding_format.as_deref())?;
     let name = request.model.as_ref();
@@ -97,7 +97,7 @@ impl Vectors {
         let counts = done.output(Task::TOKEN_COUNT, Datatype::Uint32)?;
         let items = u64::from(self.items);
         let &[rows, width] = vectors.shape.dims() else {
-            return Err(done.broken("its embedding is no list of vectors"));
+            return Err(done.broken("its embedding is not a list of vectors"));
         };
         if rows != items || width == 0 || counts.shape.dims() != [items] {
             return Err(done.broken("it does not have one vector and one count for each text"));
@@ -240,7 +240,8 @@ fn written(vectors: &Vectors, model: &str, encoding: Encoding) -> Result<Vec<u8>
         usage: Usage { prompt_tokens: tokens, total_tokens: tokens },
     };
     let mut json = Vec::with_capacity(256 + 3 * bytes);
-    serde_json::to_writer(&mut json, &body)
-        .map_err(|error| Fault::new(FaultCode::Internal, format!("the answer does not fit JSON: {error}")))?;
+    serde_json::to_writer(&mut json, &body).map_err(|error| {
+        Fault::new(FaultCode::Internal, format!("the response cannot be encoded as JSON: {error}"))
+    })?;
     Ok(json)
 }

@@ -41,7 +41,8 @@ pub(super) fn read(json: &str) -> Result<Input, Fault> {
     }
 }
 
-const FORMS: &str = "input must be a text, a list of texts, a list of tokens, or a list of lists of tokens";
+const FORMS: &str =
+    "input must be a string, a list of strings, a list of tokens, or a list of lists of tokens";
 
 fn parsed<T: DeserializeOwned>(json: &str) -> Result<T, Fault> {
     serde_json::from_str(json).map_err(|error| invalid(format!("{FORMS}: {error}")))

@@ -30,9 +30,9 @@ pub enum BrokenForm {
     NoBoundary,
     #[error("it does not hold the boundary that its Content-Type names")]
     NoParts,
-    #[error("it ends within a part: the boundary with -- behind it is missing at the end")]
+    #[error("it ends within a part: the closing boundary (followed by --) is missing")]
     Unended,
-    #[error("a part has a head that does not end within {PART_HEAD_BYTES_MAX} bytes")]
+    #[error("the headers of a part are longer than {PART_HEAD_BYTES_MAX} bytes")]
     LongHead,
     #[error("a part has no Content-Disposition: form-data with a name")]
     NoName,

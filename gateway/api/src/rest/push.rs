@@ -46,8 +46,8 @@ pub async fn repository_push(
         let Some(piece) = piece else { break };
         bytes += piece.len();
         if limits.bytes_max < bytes {
-            let text = "a file of at most 2 GiB comes by HTTP: push a larger model, or one with weights in other files, by \
-                        `lineside models push`";
+            let text = "HTTP accepts one file of at most 2 GiB: push a larger model, or one with external \
+                        weights, with `lineside models push`";
             return Err(Fault::new(FaultCode::LimitExceeded, text).into());
         }
         upload.write(piece).await?;

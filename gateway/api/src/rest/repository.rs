@@ -184,7 +184,7 @@ pub(super) fn read<'a, T: serde::Deserialize<'a> + Default>(body: &'a [u8]) -> R
         return Ok(T::default());
     }
     let wrong = |error: serde_json::Error| {
-        let words = format!("the body is not what this path takes: {}", excerpt(&error.to_string()));
+        let words = format!("invalid request body for this path: {}", excerpt(&error.to_string()));
         encoding::or_encoding(body, Fault::new(FaultCode::InvalidRequest, words))
     };
     Ok(serde_json::from_slice::<Named<T>>(body).map_err(wrong)?.0)

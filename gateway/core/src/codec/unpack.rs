@@ -60,7 +60,7 @@ pub(crate) async fn collect(
                 in_turn = 0;
                 tokio::task::yield_now().await;
                 if limits.deadline <= Instant::now() {
-                    let text = "the time for the request ran out while its body was unpacked";
+                    let text = "the request timed out while its body was decompressed";
                     return Err(Fault::new(FaultCode::DeadlineExceeded, text).into());
                 }
             }
@@ -83,12 +83,12 @@ impl From<Broken> for Rejection {
     fn from(broken: Broken) -> Self {
         Self::bad_request(match broken {
             Broken::Damaged => {
-                "the body of the request is not packed as its Content-Encoding says, or is damaged"
+                "the request body is not compressed as its Content-Encoding says, or is damaged"
             }
-            Broken::CutOff => "the packed body of the request ends before its end, or is damaged",
-            Broken::TooMuch => "something comes after the end of the packed body of the request",
+            Broken::CutOff => "the compressed request body is truncated or damaged",
+            Broken::TooMuch => "there is trailing data after the compressed request body",
             Broken::TooManyFiles => {
-                "the packed body of the request is made of too many gzip files: pack it as one"
+                "the compressed request body has too many gzip members: compress it as one"
             }
         })
     }

@@ -86,7 +86,7 @@ fn find<'a>(
             [] => "there is none here".to_owned(),
             names => format!("here there are {}", names.join(", ")),
         };
-        let text = format!("{name} is no language model, and writes no texts; {there}");
+        let text = format!("{name} is not a language model, and cannot generate text; {there}");
         Fault::new(FaultCode::InvalidParams, text)
     })
 }
@@ -375,7 +375,7 @@ mod tests {
         assert_eq!(find(&models, None, None).unwrap().0.name.as_str(), "talk");
         let fault = find(&models, Some("add"), None).unwrap_err();
         assert!(
-            fault.message.contains("add is no language model") && fault.message.contains("talk"),
+            fault.message.contains("add is not a language model") && fault.message.contains("talk"),
             "{fault}"
         );
         assert_eq!(find(&models[..1], None, None).unwrap_err().code, FaultCode::ModelNotFound);

@@ -105,26 +105,28 @@ impl GenerationOptions {
         };
         if is_set(self.frequency_penalty) || is_set(self.presence_penalty) {
             return Some(
-                "frequency_penalty and presence_penalty are not served: leave them out, or use repetition_penalty",
+                "frequency_penalty and presence_penalty are not supported: leave them out, or use \
+                 repetition_penalty",
             );
         }
         if says(&self.logit_bias, &["{}", "[]", "null"]) {
-            return Some("logit_bias is not served: leave it out");
+            return Some("logit_bias is not supported: leave it out");
         }
         if self.echo == Some(true) || says(&self.suffix, &["\"\"", "null"]) {
-            return Some("echo and suffix are not served: leave them out");
+            return Some("echo and suffix are not supported: leave them out");
         }
         if self.best_of.is_some_and(|best_of| best_of > 1) {
-            return Some("best_of is not served: ask for n answers, and choose");
+            return Some("best_of is not supported: request n choices, and pick one");
         }
         if self.n.is_some_and(|n| n != 1) {
             return Some(
-                "here is one answer to a request: n is served by /v1/chat/completions and /v1/completions",
+                "this API returns one choice per request: n is supported by /v1/chat/completions and \
+                 /v1/completions",
             );
         }
         let is_asked =
             says(&self.asks_logprobs, &["false", "null"]) || self.top_logprobs.is_some_and(|top| top > 0);
-        is_asked.then_some("logprobs are told by /v1/chat/completions and /v1/completions")
+        is_asked.then_some("logprobs are supported only by /v1/chat/completions and /v1/completions")
     }
 
     /// How many answers are wanted, for whoever gives several.

@@ -104,8 +104,8 @@ impl RateLimited {
                  second; wait, or send more rows in one request"
             ),
             Limit::FailedKeys => format!(
-                "too many API keys from this address that are not valid: the limit \"{name}\" allows {burst} a minute; \
-                 `lineside keys list` shows the valid ones, on the machine with the authority's key"
+                "too many invalid API keys from this address: the limit \"{name}\" allows {burst} a minute; \
+                 `lineside keys list` on the CA host shows the valid ones"
             ),
         }
     }

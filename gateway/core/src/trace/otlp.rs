@@ -59,7 +59,8 @@ pub async fn run(Gateway { cluster, shared, .. }: &Gateway) {
         if let Err(reason) = &sent {
             shared.metrics.spans_dropped.inc_by(count);
             if was_taken {
-                tracing::warn!(%collector, reason, "the collector of traces does not take them: they are dropped");
+                tracing::warn!(%collector, reason, "the trace collector does not accept spans: they are \
+                    dropped");
             }
         }
         was_taken = sent.is_ok();
@@ -98,7 +99,7 @@ async fn export(
         let (reason, retry_after) = match lineside_http::send(request).await {
             Ok(response) if response.status().is_success() => return Ok(()),
             Ok(response) => {
-                let reason = format!("it answered {}", response.status());
+                let reason = format!("it responded with {}", response.status());
                 if !matches!(response.status().as_u16(), 429 | 502..=504) {
                     return Err(reason);
                 }

@@ -416,5 +416,5 @@ pub(super) fn by_name(params: Option<&RawValue>) -> Result<&str, Fault> {
 }
 
 pub(super) fn broken(error: &dyn std::error::Error) -> Fault {
-    Fault::new(FaultCode::Internal, format!("the answer does not fit JSON: {error}"))
+    Fault::new(FaultCode::Internal, format!("the response cannot be encoded as JSON: {error}"))
 }

@@ -141,7 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 tracing::error!(%error, "a message's task panicked; its connection is closed");
                 return Some(End::Broken(
                     CloseCode::Error,
-                    "a defect of the gateway; see its log".to_owned(),
+                    "internal error; see the gateway's log".to_owned(),
                 ));
             }
             Event::RequestOutcome(_) => {}
@@ -228,7 +228,7 @@ fn broken(error: Error, config: &GatewayConfig) -> End {
     match error {
         Error::Io(error) if error.kind() == io::ErrorKind::OutOfMemory => End::Broken(
             CloseCode::Again,
-            "the gateway holds as many bytes as it may; try again shortly".to_owned(),
+            "the gateway's memory budget is used up; try again shortly".to_owned(),
         ),
         Error::Capacity(_) => {
             let max = config.body_bytes_max;

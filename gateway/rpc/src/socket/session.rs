@@ -186,7 +186,8 @@ impl Session {
         };
         tokio::select! {
             biased;
-            () = cancelled => Err(Fault::new(FaultCode::Cancelled, "the call was taken back ($/cancelRequest)")),
+            () = cancelled => Err(Fault::new(FaultCode::Cancelled, "the call was cancelled \
+                ($/cancelRequest)")),
             outcome = outcome => outcome,
         }
     }
@@ -211,7 +212,7 @@ impl Session {
             }
             Method::GatewayWatch => Subject::Page(shard.services.feed.subscribe()),
             _ => Subject::Members(shard.cluster.changes().ok_or_else(|| {
-                let text = "this gateway is not told of changes: ask cluster.members";
+                let text = "this gateway receives no membership updates: call cluster.members";
                 Fault::new(FaultCode::MethodNotFound, text)
             })?),
         };

@@ -197,7 +197,7 @@ pub(super) fn make(place: &Path, directory: &Path) -> io::Result<()> {
     if fs::symlink_metadata(place)?.is_dir() {
         return Ok(());
     }
-    Err(io::Error::other(format!("{} is no folder", place.display())))
+    Err(io::Error::other(format!("{} is not a folder", place.display())))
 }
 
 /// Gives a file or folder to those who have the watched folder: a service makes both for itself alone.

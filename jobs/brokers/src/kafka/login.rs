@@ -58,7 +58,7 @@ fn ways(config: &BrokerConfig, server: &Server) -> Result<Vec<AuthConfig>, Lost>
     };
     if server.is_secure {
         let roots = config.ca_file.clone().or_else(system_roots).ok_or_else(|| {
-            lost("this machine has no list of certificates that it trusts: install ca-certificates, or set ca_file")
+            lost("this machine has no trusted CAs: install ca-certificates, or set ca_file")
         })?;
         let tls = TlsConfig::new().with_ca_cert(roots.to_string_lossy());
         ways = ways.into_iter().map(|way| way.with_tls(tls.clone())).collect();

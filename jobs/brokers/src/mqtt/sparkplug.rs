@@ -186,7 +186,7 @@ impl<'a> Keeper<'a> {
                 }
                 Err(lost) => lost,
             };
-            tracing::warn!(url = self.config().url, why = %lost, "Sparkplug has no connection: it is tried again");
+            tracing::warn!(url = self.config().url, why = %lost, "Sparkplug has no connection: retrying");
             self.tell(Some(&lost.to_string()));
             pauses.wait().await;
         }
@@ -257,7 +257,7 @@ impl<'a> Keeper<'a> {
             }
             said = tokio::select! {
                 Some(ended) = reader.join_next() => {
-                    return ended.unwrap_or_else(|_| Lost("a defect ended the connection; see the log".to_owned()));
+                    return ended.unwrap_or_else(|_| Lost("an internal error closed the connection; see the log".to_owned()));
                 }
                 Some((topic, payload)) = messages.recv() => match self.node.hear(&topic, &payload, now()) {
                     Reaction::Say(messages) => messages,
@@ -268,7 +268,7 @@ impl<'a> Keeper<'a> {
                 result = self.results.recv(), if self.node.awaited().is_none() => match result {
                     Ok(result) => self.say(result),
                     Err(error) => {
-                        tracing::warn!(%error, "results came faster than Sparkplug could say them");
+                        tracing::warn!(%error, "results came faster than Sparkplug could publish them");
                         Vec::new()
                     }
                 },
@@ -288,9 +288,9 @@ impl<'a> Keeper<'a> {
             return said;
         };
         let why = if desk.leaving.is_cancelled() {
-            "it was not taken: this member is about to end"
+            "it was not accepted: this member is shutting down"
         } else if self.asked.len() >= COMMANDS_MAX {
-            "it was not taken: too many requests wait for the store of jobs"
+            "it was not accepted: too many requests wait for the job store"
         } else {
             let reply_to = Address::new(Topics::of(desk.config, &self.member.name).results, None).to_text();
             self.asked.push(Box::pin(async move {

@@ -48,8 +48,9 @@ pub(crate) async fn connect(config: &BrokerConfig, member: &Member) -> Result<Co
     let begin = async {
         let subscribed = client.subscribe_tracked(topics.filter.clone(), QoS::AtLeastOnce).await;
         let subscribed = subscribed.map_err(lost)?.wait_completion_async().await;
-        subscribed
-            .map_err(|error| Lost(format!("it does not let this member have {}: {error}", topics.filter)))?;
+        subscribed.map_err(|error| {
+            Lost(format!("it does not let this member subscribe to {}: {error}", topics.filter))
+        })?;
         let options = PublishOptions::new(QoS::AtLeastOnce).retained();
         client.publish(topics.available.clone(), ONLINE, options).await.map_err(lost)
     };
@@ -174,7 +175,10 @@ impl Link for Mqtt5 {
         let bytes_max = self.packet_bytes_max.saturating_sub(head);
         let answer = answer.clone().up_to(bytes_max);
         if answer.body.len() > bytes_max {
-            return Ok(Delivery::Impossible(format!("the broker takes {} bytes", self.packet_bytes_max)));
+            return Ok(Delivery::Impossible(format!(
+                "the broker accepts at most {} bytes",
+                self.packet_bytes_max
+            )));
         }
         let mut told = vec![("status".to_owned(), answer.status.to_string())];
         told.extend(answer.job.map(|job| ("job".to_owned(), job.to_string())));
@@ -194,11 +198,11 @@ impl Link for Mqtt5 {
                 reason @ (PubAckReason::QuotaExceeded
                 | PubAckReason::UnspecifiedError
                 | PubAckReason::ImplementationSpecificError) => {
-                    Delivery::Later(format!("the broker takes nothing now: {reason:?}"))
+                    Delivery::Later(format!("the broker accepts no messages now: {reason:?}"))
                 }
-                reason => Delivery::Impossible(format!("the broker refuses it: {reason:?}")),
+                reason => Delivery::Impossible(format!("the broker rejects it: {reason:?}")),
             }),
-            other => Err(Lost(format!("it confirms otherwise than asked for: {other:?}"))),
+            other => Err(Lost(format!("it sent an unexpected acknowledgement: {other:?}"))),
         }
     }
 }

@@ -268,7 +268,7 @@ async fn without_room_for_jobs_messages_stay_where_they_are() {
     plant.deliver(messages, |_| plant.standing.status(&plant.config).problem.is_some()).await;
     assert_eq!(*plant.broker.acknowledged.lock().unwrap(), [(1, Verdict::Taken)]);
     let problem = plant.standing.status(&plant.config).problem.unwrap();
-    assert!(problem.contains("no room"), "{problem}");
+    assert!(problem.contains("the job store is full"), "{problem}");
 
     plant.leaving.cancel();
     plant.work().await;

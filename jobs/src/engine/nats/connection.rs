@@ -121,7 +121,7 @@ impl Nats {
             return;
         }
         match &now.problem {
-            Some(problem) => tracing::warn!(problem, is_up = now.is_up, "copies of jobs"),
+            Some(problem) => tracing::warn!(problem, is_up = now.is_up, "job replication"),
             None => tracing::info!(copies = now.copies, "jobs are copied to the servers of {setting}"),
         }
     }
@@ -139,7 +139,7 @@ impl Nats {
             self.find(current).await
         } else {
             Err(format!(
-                "none of the servers in {} answers ({}): start them, or mend the network",
+                "none of the servers in {} responds ({}): start them, or repair the network",
                 config.setting(),
                 config.names().join(", ")
             ))
@@ -173,7 +173,9 @@ impl Nats {
                 GetStreamErrorKind::JetStream(error) if error.error_code() == ErrorCode::STREAM_NOT_FOUND => {
                     let made = context.create_stream(self.stream_config(wanted)).await;
                     made.map_err(|error| {
-                        format!("the servers in {setting} make no stream with {wanted} copies: {error}")
+                        format!(
+                            "the servers in {setting} cannot create a stream with {wanted} replicas: {error}"
+                        )
                     })?
                 }
                 _ if !server.jetstream => {
@@ -192,7 +194,7 @@ impl Nats {
         if stream.cached_info().config.num_replicas < wanted {
             let config = Config { num_replicas: wanted, ..stream.cached_info().config.clone() };
             context.update_stream(config).await.map_err(|error| {
-                format!("the servers in {setting} do not keep {wanted} copies of what they have: {error}")
+                format!("the servers in {setting} do not keep {wanted} replicas of their data: {error}")
             })?;
         }
         Ok(stream)
@@ -227,8 +229,9 @@ impl Connected {
 async fn connect(config: &NatsConfig) -> Result<Client, String> {
     let setting = config.setting();
     let servers = config.servers.iter().map(|url| Address::of(url)).collect::<Result<Vec<_>, _>>()?;
-    let first =
-        servers.first().ok_or_else(|| format!("the way to the servers in {setting} is not open yet"))?;
+    let first = servers
+        .first()
+        .ok_or_else(|| format!("the connection to the servers in {setting} is not open yet"))?;
     let mut options = match first.user.map(ToOwned::to_owned) {
         Some(user) => {
             let from = config.password.clone();
@@ -246,9 +249,11 @@ async fn connect(config: &NatsConfig) -> Result<Client, String> {
         None => ConnectOptions::new(),
     };
     if first.is_secure {
-        let roots = config.ca_file.clone().or_else(system_roots).ok_or(
-            "this machine has no list of certificates that it trusts: install ca-certificates, or set jobs.nats_ca",
-        )?;
+        let roots = config
+            .ca_file
+            .clone()
+            .or_else(system_roots)
+            .ok_or("this machine has no trusted CAs: install ca-certificates, or set jobs.nats_ca")?;
         let tls = outside_client_config(&roots).map_err(|error| format!("{}: {error}", roots.display()))?;
         options = options.require_tls(true).tls_client_config((*tls).clone());
     }
@@ -299,17 +304,13 @@ fn found(handle: Handle, config: &NatsConfig) -> Result<Found, String> {
     let off: Vec<_> = off.map(|replica| &*replica.name).collect();
     let problem = if config.members.is_empty() || stream.num_replicas <= config.copies() {
         (!off.is_empty()).then(|| {
-            format!(
-                "{} of {copies} servers with copies of jobs is off or behind: {}",
-                off.len(),
-                off.join(", ")
-            )
+            format!("{} of {copies} job replication servers is off or behind: {}", off.len(), off.join(", "))
         })
     } else {
         // The votes of those that are gone still count: what looks like three is lost with the next one.
         Some(format!(
-            "jobs.engine names {} members, and {copies} had copies before, a majority of which must be on: `lineside jobs \
-             engine remove`, and `add` again, begins anew",
+            "jobs.engine names {} members, but {copies} had replicas before, and a majority of those must be \
+             running: to start over, run `lineside jobs engine remove`, then `add`",
             config.members.len()
         ))
     };
@@ -338,7 +339,7 @@ fn password(from: Option<&Password>) -> Result<Option<String>, String> {
     };
     let read = lineside_disk::read(file, PASSWORD_BYTES_MAX).map_err(|error| error.to_string());
     let read = read.and_then(|read| read.ok_or_else(|| "it is not there".to_owned()));
-    let text = read.and_then(|read| String::from_utf8(read).map_err(|_| "it is no text".to_owned()));
+    let text = read.and_then(|read| String::from_utf8(read).map_err(|_| "it is not UTF-8 text".to_owned()));
     text.map(|text| Some(text.trim_end_matches(['\r', '\n']).to_owned()))
         .map_err(|why| format!("jobs.nats_password_file {}: {why}", file.display()))
 }

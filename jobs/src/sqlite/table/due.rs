@@ -34,9 +34,9 @@ impl Table {
                 self.fail(job, reason, now)?;
             } else if job.tries >= ATTEMPTS_MAX {
                 // One that ends the process would do so at every start.
-                self.fail(job, "this member ended while it ran, and it was the last attempt", now)?;
+                self.fail(job, "this member stopped while the job ran, and it was the last attempt", now)?;
             } else {
-                self.put_back(job, "this member ended while it ran", now, now)?;
+                self.put_back(job, "this member stopped while the job ran", now, now)?;
             }
         }
         if !running.is_empty() {
@@ -49,7 +49,7 @@ impl Table {
         )?;
         for part in &parts {
             let reason =
-                "this member ended before it had taken the whole batch, for which there was no receipt";
+                "this member stopped before it had accepted the whole batch, and returned no batch id";
             self.finish(part, Status::Canceled, &rows::with_attempt(part, reason, now), now)?;
         }
         self.tell();
@@ -90,13 +90,13 @@ impl Table {
         let due = params![sql(now), STEP];
         // What is held may have ended in time elsewhere.
         for job in self.jobs("ended_at IS NULL AND cancel_at <= ?1 AND status <> 'held' LIMIT ?2", due)? {
-            self.finish(&job, Status::Canceled, &rows::with_attempt(&job, "its time was over", now), now)?;
+            self.finish(&job, Status::Canceled, &rows::with_attempt(&job, "it timed out", now), now)?;
         }
         for job in self.jobs("status = 'running' AND lease_until <= ?1 LIMIT ?2", due)? {
             if job.tries >= ATTEMPTS_MAX {
-                self.fail(&job, "the last attempt was not heard of again", now)?;
+                self.fail(&job, "the lease of the last attempt expired", now)?;
             } else {
-                self.put_back(&job, "it was not heard of again", now, now)?;
+                self.put_back(&job, "the lease of the attempt expired", now, now)?;
             }
         }
         for job in

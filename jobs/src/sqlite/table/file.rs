@@ -108,7 +108,7 @@ pub(super) fn set_log_aside(path: &Path, aside: &Path) {
         };
         match std::fs::rename(beside(path), beside(aside)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                warn!(%error, "the log of the damaged file with the jobs stays where it is");
+                warn!(%error, "the write-ahead log of the damaged job database cannot be moved");
             }
             _ => {}
         }

@@ -45,7 +45,8 @@ impl CertificateFiles {
         if self.is_open() {
             tracing::warn!(
                 key = %self.key.display(),
-                "every user of this machine can read the key of the certificate for HTTPS: take that away with chmod o-rwx"
+                "every user of this machine can read the key of the HTTPS certificate: restrict it with \
+                 chmod o-rwx"
             );
         }
         (look, WebTls::read(&self.certificate, &self.key))

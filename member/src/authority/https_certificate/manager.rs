@@ -100,7 +100,7 @@ impl HttpsCertificateManager {
                 }
                 Ok(()) = self.parts.settings.changed() => self.read_again(),
                 Some(done) = self.jobs.join_next() => if self.take(done).is_err() {
-                    return "the manager of the certificate for HTTPS";
+                    return "the manager of the HTTPS certificate";
                 },
                 () = sleep(LOOK_EVERY) => {}
             }
@@ -140,7 +140,7 @@ impl HttpsCertificateManager {
                     tracing::error!(
                         left_s = web.tls.left(self.parts.credentials.clock().now()).as_secs(),
                         certificate = %watched.pair().certificate.display(),
-                        "the certificate for HTTPS ends soon or has ended: write a new one to the same files"
+                        "the HTTPS certificate expires soon or has expired: write a new one to the same files"
                     );
                 }
                 if !watched.is_due(Instant::now()) {
@@ -170,7 +170,7 @@ impl HttpsCertificateManager {
         let ca = self.parts.ca.clone().filter(CaHandle::is_open);
         let mut holders = holders(self.parts.cluster_state.roster().rows(), identity.node());
         if ca.is_none() && holders.is_empty() {
-            return tell_failure(plan, "no member with the authority's key is there", at);
+            return tell_failure(plan, "no CA host is available", at);
         }
         holders.shuffle(&mut rand::rng());
         holders.truncate(HOLDERS_MAX);
@@ -206,7 +206,7 @@ impl HttpsCertificateManager {
             JobResult::Stored(Ok(())) => {}
             JobResult::Stored(Err(error)) => tracing::warn!(
                 %error,
-                "the certificate for HTTPS could not be written: it is used all the same, and a restart asks for another"
+                "the HTTPS certificate could not be saved: it is in use, and a restart requests a new one"
             ),
         }
         Ok(())
@@ -229,7 +229,7 @@ impl HttpsCertificateManager {
         self.jobs.spawn(async move {
             let read = files.run(move || Ok(pair.look_and_read())).await;
             let failed = |error: FileWorkError| {
-                let path = "the certificate for HTTPS".to_owned();
+                let path = "the HTTPS certificate".to_owned();
                 (FileStamps::default(), Err(WebTlsError::File { path, reason: error.to_string() }))
             };
             JobResult::Read(Box::new(read.unwrap_or_else(failed)))
@@ -254,7 +254,7 @@ impl HttpsCertificateManager {
             }
             Err(error) => tracing::warn!(
                 %error,
-                "the files for HTTPS cannot be used; the certificate from before stays in force"
+                "the files for HTTPS cannot be used; the previous certificate stays in use"
             ),
         }
     }
@@ -302,7 +302,8 @@ impl HttpsCertificateManager {
         let Some(shown) = self.web.as_mut().and_then(|web| web.shown.take()) else { return };
         let (chain, key) = shown.pair();
         if let Err(error) = self.replace(shown) {
-            tracing::warn!(%error, "client certificates over HTTPS are judged by the trust list from before");
+            tracing::warn!(%error, "HTTPS client certificates are still checked against the previous trust \
+                                    list");
             if let Some(web) = &mut self.web {
                 web.shown = Some(CertifiedKey { chain, key });
             }
@@ -320,8 +321,8 @@ fn tell_issued(certificate: &WebCertificate, left_out: &[WebName]) {
     if !left_out.is_empty() {
         tracing::warn!(
             names = texts(left_out),
-            "the certificate for HTTPS is not good for these names: the authority is older than HTTPS and may not speak \
-             for them; replace it with `lineside certs rotate-ca`, or have clients dial the IP address"
+            "the HTTPS certificate is not valid for these names: the CA predates HTTPS support and cannot \
+             sign them; rotate it with `lineside certs rotate-ca`, or have clients use the IP address"
         );
     }
 }

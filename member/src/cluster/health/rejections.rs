@@ -175,7 +175,7 @@ impl ModelHistory {
             let (severity, message) = match (updated_to, version) {
                 (Some(version), _) => {
                     let remedy =
-                        format!("correct the model, or go back with `lineside models rollback {name}`");
+                        format!("correct the model, or roll back with `lineside models rollback {name}`");
                     (
                         Severity::Problem,
                         format!("{what} since the model was updated (now version {version}): {remedy}"),

@@ -106,7 +106,7 @@ fn folders_of_other_models_are_left_alone() {
     let embedding = r#"{"architectures": ["BertModel"], "max_position_embeddings": 512}"#;
     assert_eq!(Folder::new(&[("config.json", embedding), ("model.onnx", "x")]).graph(), None);
     assert_eq!(Folder::new(&[("model.onnx", "x")]).graph(), None);
-    assert!(Folder::new(&[]).refused().contains("is no folder of a language model"));
+    assert!(Folder::new(&[]).refused().contains("is not a language model folder"));
 }
 
 #[test]

@@ -118,7 +118,7 @@ async fn a_schema_that_cannot_be_met_is_refused_before_anything_is_written() {
         (json!({"type": "weld"}), "weld"),
         (json!([1]), "must be a JSON object"),
         (json!({"type": "integer", "minimum": 5, "maximum": 3}), "minimum (5) is greater than maximum (3)"),
-        (json!({"$ref": "#/$defs/nowhere"}), "cannot be kept"),
+        (json!({"$ref": "#/$defs/nowhere"}), "cannot be used for structured output"),
         (json!({"type": "string", "pattern": "(?=a)b"}), "look-around"),
         (json!({"enum": ["x".repeat(300_000)]}), "bytes: at most"),
     ] {

@@ -74,7 +74,7 @@ impl Architecture {
     pub(super) fn of(header: &Header) -> Result<Self, GgufError> {
         let metadata = &header.metadata;
         if let Some(kind) = metadata.word("general.type")?.filter(|kind| *kind != "model") {
-            return Err(GgufError::Unsupported(format!("it is no model, but a part of one ({kind})")));
+            return Err(GgufError::Unsupported(format!("it is not a model, but a part of one ({kind})")));
         }
         let name = metadata.word("general.architecture")?.ok_or_else(|| missing("general.architecture"))?;
         let Some(family) = Family::of(name) else { return Err(GgufError::Family(name.to_owned())) };

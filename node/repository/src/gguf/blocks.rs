@@ -77,7 +77,7 @@ impl BlockFormat {
                 let name = UNSUPPORTED.iter().find(|(number, _)| *number == other);
                 let name = name.map_or_else(|| format!("number {other}"), |(_, name)| (*name).to_owned());
                 return Err(GgufError::Unsupported(format!(
-                    "weights in the form {name} are not supported: take the model's file in Q4_K_M or Q8_0"
+                    "weights of type {name} are not supported: use the model's Q4_K_M or Q8_0 file"
                 )));
             }
         })

@@ -79,7 +79,9 @@ pub(super) fn plan(header: &Header, model: &Architecture) -> Result<Plan, GgufEr
     let Planner { graph, used, pieces, end, .. } = planner;
     if let Some(name) = header.tensors.keys().find(|name| !used.contains(name.as_str())) {
         let family = model.family.name();
-        return Err(GgufError::Unsupported(format!("its tensor {name:?} is none of the family {family}")));
+        return Err(GgufError::Unsupported(format!(
+            "its tensor {name:?} does not belong to the family {family}"
+        )));
     }
     Ok(Plan { model: graph.into_model(), pieces, bytes: end, vocabulary })
 }

@@ -110,7 +110,7 @@ impl Header {
                 Some((offset, offset.checked_add(length)?))
             });
             let Some((offset, end)) = end else {
-                return Err(GgufError::Damaged(format!("its tensor {name:?} lies nowhere")));
+                return Err(GgufError::Damaged(format!("its tensor {name:?} has an invalid offset")));
             };
             if end > bytes {
                 return Err(GgufError::CutOff { bytes, needed: end });
@@ -221,12 +221,11 @@ impl<R: Read> Reader<R> {
 
     fn explain(&self, error: io::Error) -> GgufError {
         match error.kind() {
-            io::ErrorKind::UnexpectedEof if self.from.limit() == 0 => GgufError::Damaged(format!(
-                "its description has more than {} MiB, as none has",
-                HEADER_BYTES_MAX >> 20
-            )),
+            io::ErrorKind::UnexpectedEof if self.from.limit() == 0 => {
+                GgufError::Damaged(format!("its header is larger than {} MiB", HEADER_BYTES_MAX >> 20))
+            }
             io::ErrorKind::UnexpectedEof => {
-                GgufError::Damaged("it ends in the middle of its description".to_owned())
+                GgufError::Damaged("it ends in the middle of its header".to_owned())
             }
             _ => GgufError::Io(error),
         }

@@ -65,7 +65,7 @@ fn what_is_not_served_is_refused_by_name() {
             "bloom",
             "files of the family bloom are not supported; a folder of ONNX is: docs/guides/language-models.md",
         ),
-        ("gpt-2", "gpt-9", "in the way \"gpt-9\""),
+        ("gpt-2", "gpt-9", "pre-tokenizer \"gpt-9\""),
         ("gpt2", "bert", "of the kind \"bert\""),
         ("blk.0.ffn_up.weight", "blk.0.ffn_up.height", "no tensor blk.0.ffn_up.weight"),
         ("GGUF", "GGML", "does not begin as a GGUF file"),

@@ -127,9 +127,7 @@ impl File<'_> {
             "smollm" => vec![digits, bytes(true)],
             "gpt-2" => vec![bytes(true)],
             other => {
-                return Err(GgufError::Unsupported(format!(
-                    "its texts are cut into words in the way {other:?}, which is not supported"
-                )));
+                return Err(GgufError::Unsupported(format!("its pre-tokenizer {other:?} is not supported")));
             }
         };
         let merges = self.metadata.texts("tokenizer.ggml.merges")?.iter().map(|merge| {

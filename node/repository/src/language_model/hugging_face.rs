@@ -74,7 +74,7 @@ pub(super) fn describe(folder: &Path) -> Result<ModelDescription, FolderError> {
     let context = context.or_else(|| config.text_config.as_ref()?.max_position_embeddings);
     let context = context.ok_or_else(|| FolderError::Unreadable {
         path,
-        reason: "it does not say how long a text can be (max_position_embeddings)".to_owned(),
+        reason: "it does not give the context length (max_position_embeddings)".to_owned(),
     })?;
     let end_tokens = match generation.eos_token_id {
         Tokens::None => config.eos_token_id,

@@ -78,7 +78,7 @@ impl<R: Read> Reader<R> {
     /// Every [`Value::Span`] must be read to its end, or be [passed](Self::pass), before the next field.
     pub(super) fn field(&mut self, message: Span) -> Result<Option<(u32, Value)>, Stop> {
         if message.depth > DEPTH_MAX {
-            return Err(self.wrong(&format!("messages lie in each other {DEPTH_MAX} deep")));
+            return Err(self.wrong(&format!("messages are nested {DEPTH_MAX} deep")));
         }
         if self.position == message.end {
             return Ok(None);
@@ -108,7 +108,7 @@ impl<R: Read> Reader<R> {
     pub(super) fn bytes(&mut self, span: Span, max: usize, what: &str) -> Result<Vec<u8>, Stop> {
         let length = self.length(span);
         match usize::try_from(length).ok().filter(|length| *length <= max) {
-            None => Err(Stop::Rule(format!("{what} has {length} bytes: at most {max} are taken"))),
+            None => Err(Stop::Rule(format!("{what} has {length} bytes: at most {max} are allowed"))),
             Some(length) => {
                 let mut bytes = Vec::with_capacity(length);
                 self.chunks(span, |chunk| bytes.extend_from_slice(chunk))?;

@@ -113,7 +113,7 @@ impl Settings {
         if self.limits.elements_max == Some(0) {
             return Err(SettingError::new(
                 "limits.elements_max",
-                "every request would be refused: write 1 or more",
+                "every request would be rejected: write 1 or more",
             ));
         }
         if self.limits.domains.iter().any(String::is_empty) {
@@ -224,14 +224,13 @@ impl Settings {
     fn check_cache(&self) -> Result<(), SettingError> {
         within("cache.bytes_max", self.cache.bytes_max, 0, CACHE_BYTES_MAX)?;
         if self.cache.bytes_max > 0 && self.sequence.is_some() {
-            let reason =
-                "with [sequence], the same inputs have other answers each time: leave one of them out";
+            let reason = "with [sequence], the same inputs give different responses: leave one of them out";
             return Err(SettingError::new("cache.bytes_max", reason));
         }
         match self.cache.lifetime {
             Some(lifetime) if lifetime.0.is_zero() => Err(SettingError::new(
                 "cache.lifetime",
-                "no answer would be kept: leave the key out for no limit",
+                "no response would be cached: leave the key out for no limit",
             )),
             _ => Ok(()),
         }
@@ -362,7 +361,7 @@ mod tests {
                 3,
                 "did you mean \"cuda\"?",
             ),
-            ("[limits]\nelements_max = 0", 2, "every request would be refused"),
+            ("[limits]\nelements_max = 0", 2, "every request would be rejected"),
             ("[limits.max_shape]\npictur = [1, 3, 4, 4]", 1, "did you mean \"picture\"?"),
             ("[limits.max_shape]\npicture = [1, 2, 4, 4]", 1, "the model's shape is [-1, 3, -1, -1]"),
             ("[limits.max_shape]\npicture = [1, 3]", 1, "cannot be [1, 3]"),
@@ -376,7 +375,7 @@ mod tests {
             (
                 "[cache]\nbytes_max = 1\n[sequence]\nstates = [{ input = \"a\", output = \"b\" }]",
                 2,
-                "other answers each time",
+                "different responses",
             ),
         ] {
             let told = told(text);

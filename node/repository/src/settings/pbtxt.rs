@@ -51,7 +51,7 @@ enum Value {
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Text(_) => f.write_str("a text in quotes"),
+            Self::Text(_) => f.write_str("a quoted string"),
             Self::Word(word) => f.write_str(word),
             Self::Integer(number) => number.fmt(f),
             Self::Number(number) => number.fmt(f),
@@ -76,7 +76,7 @@ impl<'a> Parser<'a> {
     /// Fields up to `end`; without one, up to the end of the file.
     fn fields(&mut self, end: Option<char>, depth: usize) -> Result<Vec<Field>, Mistake> {
         if depth > DEPTH_MAX {
-            return Err(self.wrong("", format!("parts lie in parts more than {DEPTH_MAX} deep")));
+            return Err(self.wrong("", format!("messages are nested more than {DEPTH_MAX} deep")));
         }
         let begun = self.line;
         let mut fields = Vec::new();
@@ -114,7 +114,7 @@ impl<'a> Parser<'a> {
             self.list(&name, depth, &mut values)?;
         } else {
             if !has_colon && !matches!(self.peek(), Some('{' | '<')) {
-                return Err(self.wrong(&name, "':' or '{' was expected behind the name"));
+                return Err(self.wrong(&name, "':' or '{' was expected after the name"));
             }
             let line = self.line;
             values.push((line, self.value(&name, depth)?));
@@ -193,7 +193,7 @@ impl<'a> Parser<'a> {
         let float = format!("{sign}{}", digits.trim_end_matches(['f', 'F'])).parse::<f64>();
         float
             .map(Value::Number)
-            .map_err(|_| self.wrong(name, format!("{sign}{} is no number", short(digits))))
+            .map_err(|_| self.wrong(name, format!("{sign}{} is not a number", short(digits))))
     }
 
     /// One or several texts in quotes, which are one.
@@ -204,14 +204,14 @@ impl<'a> Parser<'a> {
             self.quoted(name, quote, &mut bytes)?;
             self.skip();
         }
-        String::from_utf8(bytes).map_err(|_| self.wrong(name, "the text is not UTF-8"))
+        String::from_utf8(bytes).map_err(|_| self.wrong(name, "the string is not UTF-8"))
     }
 
     fn quoted(&mut self, name: &str, quote: char, bytes: &mut Vec<u8>) -> Result<(), Mistake> {
         loop {
             // Told before it is taken: the line is the text's own.
             if matches!(self.peek(), None | Some('\n')) {
-                return Err(self.wrong(name, format!("the text lacks its closing {quote}")));
+                return Err(self.wrong(name, format!("the string lacks its closing {quote}")));
             }
             match self.next() {
                 Some(c) if c == quote => return Ok(()),
@@ -244,7 +244,7 @@ impl<'a> Parser<'a> {
                 }
             }
             Some(c) => return Err(self.wrong(name, format!("there is no escape \\{c}"))),
-            None => return Err(self.wrong(name, "the text lacks its closing quote")),
+            None => return Err(self.wrong(name, "the string lacks its closing quote")),
         };
         bytes.push(simple);
         Ok(())
@@ -252,7 +252,8 @@ impl<'a> Parser<'a> {
 
     fn letter(&mut self, name: &str, count: usize, bytes: &mut Vec<u8>) -> Result<(), Mistake> {
         let number = self.digits(name, 16, count)?;
-        let letter = char::from_u32(number).ok_or_else(|| self.wrong(name, "an escaped letter is none"))?;
+        let letter =
+            char::from_u32(number).ok_or_else(|| self.wrong(name, "an escape is not a valid character"))?;
         bytes.extend(letter.encode_utf8(&mut [0; 4]).bytes());
         Ok(())
     }
@@ -379,7 +380,7 @@ mod tests {
             ("a: \"x\n", 1, "lacks its closing"),
             ("\na: 'x", 2, "lacks its closing"),
             ("a: [1 2]", 1, "',' or ']'"),
-            ("a: 1x", 1, "1x is no number"),
+            ("a: 1x", 1, "1x is not a number"),
             ("[a.b]: 1", 1, "extensions"),
             ("a: {:}", 1, "not ':'"),
         ] {

@@ -59,7 +59,7 @@ impl RolloutSteps {
 
 fn step(text: &str) -> Result<RolloutStep, String> {
     let wrong =
-        || format!("{text:?} is no step: write \"10%\", \"10% 30m\" or \"shadow\", several with commas");
+        || format!("{text:?} is not a step: write \"10%\", \"10% 30m\" or \"shadow\", several with commas");
     let mut words = text.split_whitespace();
     let share = words.next().unwrap_or_default();
     let percent = || share.strip_suffix('%')?.parse().ok().filter(|percent| (1..=100).contains(percent));
@@ -127,11 +127,11 @@ mod tests {
             assert_eq!(RolloutSteps::parse(again), Ok(steps));
         }
         for (text, told) in [
-            ("10", "is no step"),
-            ("0%", "is no step"),
-            ("101%", "is no step"),
-            ("10% 5m 3", "is no step"),
-            ("10% soon", "is no time"),
+            ("10", "is not a step"),
+            ("0%", "is not a step"),
+            ("101%", "is not a step"),
+            ("10% 5m 3", "is not a step"),
+            ("10% soon", "is not a duration"),
             ("50%, 10%", "more than the one before"),
             ("10%, shadow", "more than the one before"),
         ] {

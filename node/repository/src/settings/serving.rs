@@ -24,7 +24,7 @@ impl<'de> Deserialize<'de> for Span {
         let time = number.trim().parse::<f64>().ok().filter(|_| seconds > 0.0);
         let time = time.and_then(|number| Duration::try_from_secs_f64(number * seconds).ok());
         time.map(Span).ok_or_else(|| {
-            de::Error::custom(format!("{text:?} is no time: write 250us, 5ms, 1.5s, 2m or 1h"))
+            de::Error::custom(format!("{text:?} is not a duration: write 250us, 5ms, 1.5s, 2m or 1h"))
         })
     }
 }

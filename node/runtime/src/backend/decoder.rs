@@ -186,8 +186,8 @@ impl OnnxRuntime {
         let tensors = Tensors::of(&session, spec)?;
         if !graph.has_group_query {
             diagnostics.push(
-                "its attention is plain: a build with GroupQueryAttention (the model builder of ONNX Runtime GenAI makes \
-                 one) answers several callers faster"
+                "its attention is plain: a build with GroupQueryAttention (the model builder of ONNX Runtime \
+                 GenAI makes one) serves concurrent requests faster"
                     .to_owned(),
             );
         }
@@ -199,7 +199,7 @@ impl OnnxRuntime {
             let decoder = shared::SharedDecoder::new(session, tensors, info, halt, graph.mixes_slots);
             Ok(Box::new(decoder.map_err(|error| {
                 OpenError::Refused(format!(
-                    "the system reserves no memory for its cache: {error}; lower generate.cache_bytes_max"
+                    "cannot reserve memory for its KV cache: {error}; lower generate.cache_bytes_max"
                 ))
             })?))
         } else {
@@ -258,10 +258,10 @@ fn capacity(
     diagnostics: &mut Vec<String>,
 ) -> Result<Capacity, OpenError> {
     let tokens = spec.cache_bytes_max / token_bytes.max(1);
-    let cache = format!("its cache of {} MiB (generate.cache_bytes_max)", spec.cache_bytes_max >> 20);
+    let cache = format!("its KV cache of {} MiB (generate.cache_bytes_max)", spec.cache_bytes_max >> 20);
     if tokens < 2 {
         return Err(OpenError::Refused(format!(
-            "{cache} has no room for a text: a token takes {token_bytes} bytes"
+            "{cache} is too small for one generation: a token takes {token_bytes} bytes"
         )));
     }
     let capacity = Capacity::new(spec.slots, spec.context, tokens);
@@ -274,7 +274,8 @@ fn capacity(
     let Layout { slots, slot_tokens } = capacity.usual();
     if slot_tokens < capacity.context {
         diagnostics.push(format!(
-            "{cache} holds {slots} texts of {slot_tokens} tokens: beside a longer one, fewer are written"
+            "{cache} holds {slots} generations of {slot_tokens} tokens: fewer run concurrently with a longer \
+             one"
         ));
     }
     Ok(capacity)
@@ -321,7 +322,7 @@ impl Tensors {
         let missing = [&names.input_ids, &names.attention_mask].into_iter().find(|name| !has(name));
         match (strange, missing) {
             _ if caches.is_empty() => Err(not_a_decoder(
-                "it has no cache of keys and values: export it with one (`--task text-generation-with-past`)",
+                "it has no KV cache: export it with one (`--task text-generation-with-past`)",
             )),
             _ if !gives(&names.logits) => Err(not_a_decoder(&format!("it has no output {:?}", names.logits))),
             (Some(strange), _) => Err(not_a_decoder(&format!("it wants an input {strange:?}"))),

@@ -138,7 +138,7 @@ fn make(model: &Path, opener: &Opener<'_>, directory: &Path) -> Result<(), Strin
     }
     let names: Vec<&str> = wanted.inputs.iter().map(|spec| spec.name.as_str()).collect();
     let written = fs::read(&graph).map_err(|error| error.to_string())?;
-    let trimmed = trimmed(&written, &names).ok_or("what was written is no model")?;
+    let trimmed = trimmed(&written, &names).ok_or("what was written is not a model")?;
     fs::write(&graph, trimmed).map_err(|error| error.to_string())?;
     if wanted == session(&graph, OpenMode::Optimised)? {
         Ok(())
@@ -196,7 +196,8 @@ pub fn forget(home: &Path, sha256: &str) {
         for path in there.filter(|path| file_name(path).starts_with(sha256)) {
             let gone = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
             if let Err(error) = gone {
-                warn!(?path, %error, "what is kept of a model that was exchanged cannot be removed: delete it");
+                warn!(?path, %error, "the cached optimised copy of a replaced model cannot be removed: \
+                                      delete it");
             }
         }
     }

@@ -35,7 +35,8 @@ pub(super) fn tensor(spec: &TensorSpec, value: DynValue, inputs: &[Tensor]) -> R
         return scores(spec, &value);
     }
     let shape = value.dtype().tensor_shape();
-    let shape = shape.ok_or_else(|| RunError::Failed(format!("the output {:?} is no tensor", spec.name)))?;
+    let shape =
+        shape.ok_or_else(|| RunError::Failed(format!("the output {:?} is not a tensor", spec.name)))?;
     let shape = shape.iter().map(|dim| u64::try_from(*dim).unwrap_or(0)).collect();
     let bytes = match spec.datatype {
         Datatype::Bool => bytes::<bool>(value, inputs)?,

@@ -361,7 +361,7 @@ fn acl(given: ProviderContext<'_>) -> Result<ExecutionProviderDispatch, String> 
 }
 
 fn number<N: std::str::FromStr>(value: &str) -> Result<N, String> {
-    value.parse().map_err(|_| "it is no number that fits".to_owned())
+    value.parse().map_err(|_| "it is not a number in the valid range".to_owned())
 }
 
 fn switch(value: &str) -> Result<bool, String> {

@@ -38,7 +38,7 @@ pub(super) struct Strings {
 impl Strings {
     pub(super) fn of(value: &DynValue) -> ort::Result<Self> {
         let ValueType::Tensor { ty: TensorElementType::String, shape, .. } = value.dtype() else {
-            return Err(Error::new(format!("{} is no tensor of texts", value.dtype())));
+            return Err(Error::new(format!("{} is not a string tensor", value.dtype())));
         };
         let mut length = 0;
         // SAFETY: the value lives and is a tensor of texts, as was just checked.

@@ -45,9 +45,9 @@ pub fn decide(measured: &Measurement, batching: &Batching) -> Result<Decision, S
     match (batching.mode, &measured.unfit) {
         (BatchingMode::Off, _) => Ok(Decision::apart("off: its settings say so")),
         (BatchingMode::On, Some(reason)) => {
-            Err(format!("[batching] mode = \"on\", and requests of this model cannot be joined: {reason}"))
+            Err(format!("[batching] mode = \"on\", and requests of this model cannot be batched: {reason}"))
         }
-        (BatchingMode::Auto, Some(reason)) => Ok(Decision::apart(format!("not joined: {reason}"))),
+        (BatchingMode::Auto, Some(reason)) => Ok(Decision::apart(format!("not batched: {reason}"))),
         (_, None) if asked.is_some_and(|size| size <= 1) => {
             Ok(Decision::apart("off: its settings say at most 1 row"))
         }
@@ -57,7 +57,7 @@ pub fn decide(measured: &Measurement, batching: &Batching) -> Result<Decision, S
             let measured = measured.unwrap_or_default();
             Ok(Decision {
                 max_size,
-                finding: format!("joined up to {max_size} rows: its settings say so{measured}"),
+                finding: format!("batched up to {max_size} rows: its settings say so{measured}"),
             })
         }
         (BatchingMode::Auto, None) => Ok(found(&measured.timings, asked)),
@@ -66,10 +66,10 @@ pub fn decide(measured: &Measurement, batching: &Batching) -> Result<Decision, S
 
 fn found(timings: &[(u64, u64)], asked: Option<u64>) -> Decision {
     let Some((best_size, best_gain)) = best(timings) else {
-        return Decision::apart("not joined: nothing was measured at load");
+        return Decision::apart("not batched: nothing was measured at load");
     };
     if best_gain < GAIN_MIN {
-        return Decision::apart(format!("not joined: {}", told(best_size, best_gain)));
+        return Decision::apart(format!("not batched: {}", told(best_size, best_gain)));
     }
     let enough = timings.iter().map(|timing| (timing.0, gain(timings[0], *timing)));
     let mut enough = enough.filter(|(_, gain)| NEARLY_THE_BEST * best_gain <= *gain);
@@ -78,12 +78,13 @@ fn found(timings: &[(u64, u64)], asked: Option<u64>) -> Decision {
         None => Decision {
             max_size: size,
             finding: format!(
-                "joined up to {size} rows: {gain:.1} times the rows per second of one by one (measured at load)"
+                "batched up to {size} rows: {gain:.1} times the rows per second of one by one (measured at \
+                 load)"
             ),
         },
         Some(asked) => Decision {
             max_size: asked,
-            finding: format!("joined up to {asked} rows, as its settings say: {}", told(size, gain)),
+            finding: format!("batched up to {asked} rows, as its settings say: {}", told(size, gain)),
         },
     }
 }
@@ -123,7 +124,7 @@ mod tests {
         assert_eq!(much.max_size, 16);
         assert_eq!(
             much.finding,
-            "joined up to 16 rows: 5.9 times the rows per second of one by one (measured at load)"
+            "batched up to 16 rows: 5.9 times the rows per second of one by one (measured at load)"
         );
         // Four rows give 3.0 times, sixteen 3.2: four are enough.
         assert_eq!(auto(&[(1, 1200), (4, 1600), (16, 6000)]).max_size, 4);
@@ -136,12 +137,12 @@ mod tests {
         assert_eq!(loses.max_size, 1);
         assert_eq!(
             loses.finding,
-            "not joined: 4 rows together give 0.96 times the rows per second of one by one (measured at load)"
+            "not batched: 4 rows together give 0.96 times the rows per second of one by one (measured at load)"
         );
         assert_eq!(auto(&[(1, 129), (4, 400)]).max_size, 1, "1.29 is too little");
         assert_eq!(auto(&[(1, 130), (4, 400)]).max_size, 4, "1.3 is enough");
         assert_eq!(auto(&[(1, 100)]).max_size, 1);
-        assert_eq!(auto(&[]).finding, "not joined: nothing was measured at load");
+        assert_eq!(auto(&[]).finding, "not batched: nothing was measured at load");
     }
 
     #[test]
@@ -166,7 +167,7 @@ mod tests {
         let reason = "the first dimension of the input \"x\" is fixed at 1".to_owned();
         let unfit = Measurement { unfit: Some(reason.clone()), timings: Vec::new() };
         let auto = decide(&unfit, &Batching::default()).unwrap();
-        assert_eq!(auto, Decision::apart(format!("not joined: {reason}")));
+        assert_eq!(auto, Decision::apart(format!("not batched: {reason}")));
         assert!(decide(&unfit, &batching(BatchingMode::On, None)).unwrap_err().contains(&reason));
         assert_eq!(decide(&unfit, &batching(BatchingMode::Off, None)).unwrap().max_size, 1);
     }

@@ -5,7 +5,7 @@ use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus, time::Dura
 use crate::subprocess::end_of;
 
 /// How to do without trials: below every sentence that blames one.
-const OPT_OUT: &str = "`node.trial = false` loads models without a trial";
+const OPT_OUT: &str = "`node.trial = false` loads models without a validation run";
 
 /// What libraries say when they get no memory.
 const OF_MEMORY: [&str; 6] = [
@@ -27,21 +27,22 @@ pub fn speak_of_memory(text: &str) -> bool {
 pub(super) fn more_memory(memory_max: u64) -> String {
     let mebibytes = memory_max >> 20;
     format!(
-        "a trial may take {mebibytes} MiB: raise node.trial_memory_max if this machine has more; {OPT_OUT}"
+        "a validation run may take {mebibytes} MiB: raise node.trial_memory_max if this machine has more; \
+         {OPT_OUT}"
     )
 }
 
 /// The trial took too long.
 pub(super) fn too_long(time_max: Duration) -> String {
     format!(
-        "its trial did not end within {time_max:?}: the model never ends, or is large for this machine; raise \
-         node.trial_time_max for the latter; {OPT_OUT}"
+        "its validation run did not finish within {time_max:?}: the model never finishes, or is large for \
+         this machine; raise node.trial_time_max for the latter; {OPT_OUT}"
     )
 }
 
 /// The trial could not be run.
 pub(super) fn not_run(why: &str) -> String {
-    format!("it cannot be tried: {why}; {OPT_OUT}")
+    format!("it cannot be validated: {why}; {OPT_OUT}")
 }
 
 /// The trial ended without a finding.
@@ -49,9 +50,9 @@ pub(super) fn ended(status: ExitStatus, last: &str, memory_max: u64, time_max: D
     let last = if last.is_empty() { String::new() } else { format!(": {last}") };
     let Some(signal) = status.signal() else {
         let code = status.code().unwrap_or_default();
-        return not_run(&format!("its trial ended with code {code} and without a finding{last}"));
+        return not_run(&format!("its validation run exited with code {code} and without a result{last}"));
     };
-    let killed = format!("the model killed its trial ({}){last}", end_of(status));
+    let killed = format!("the model crashed its validation run ({}){last}", end_of(status));
     match signal {
         _ if speak_of_memory(&last) => format!("{killed}; {}", more_memory(memory_max)),
         9 => format!(

@@ -49,7 +49,8 @@ pub(super) fn write(place: &Path, tried: &ValidationResult) {
     if let Err(error) = kept {
         TOLD.call_once(|| {
             let place = place.parent().unwrap_or(place).display();
-            warn!(%place, %error, "findings of trials are not kept: each start tries the models anew");
+            warn!(%place, %error, "validation results cannot be saved: each start validates the models \
+                                   again");
         });
     }
 }

@@ -128,7 +128,7 @@ async fn a_model_without_the_section_says_what_it_can() {
     put(&home, "plain.toml", b"[predict]\n");
     let told = floor.load("plain").await.unwrap_err();
     assert!(told.message.contains("plain.toml line 1, predict.input: x has the shape [-1]"), "{told}");
-    assert!(told.message.contains("what was loaded before serves on"), "{told}");
+    assert!(told.message.contains("what was loaded before keeps serving"), "{told}");
     assert_eq!(floor.state("plain", 1).state, ModelState::Ready);
 }
 
@@ -147,7 +147,7 @@ async fn wrong_settings_keep_a_model_from_serving_and_say_where() {
         ("[predict]\noutput = \"z\"\n", "line 2, predict.output: the model has no output \"z\""),
         ("[predict]\nchannels = \"gray\"\n", "line 2, predict.channels: Gray has 1, but the input's shape"),
         ("[predict]\nstd = [1.0, 0.0, 1.0]\n", "line 2, predict.std: is 0"),
-        ("[predict]\nmean = [nan]\n", "line 2, predict.mean: holds what is no number"),
+        ("[predict]\nmean = [nan]\n", "line 2, predict.mean: holds a value that is not a number"),
         ("[predict]\nmean = [1.0, 2.0]\n", "line 2, predict.mean: has 2 numbers for 3 channels"),
         ("[predict]\npad = [0, 0, 256]\n", "line 2, pad: invalid value"),
         ("[predict]\ntop_k = 0\n", "line 2, predict.top_k: 0 is not 1 to 1000"),

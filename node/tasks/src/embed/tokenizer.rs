@@ -48,7 +48,9 @@ impl TextTokenizer {
             let tokens_max = tokens_max.unwrap_or_else(|| otherwise.map_or(512, |max| max as usize));
             let added = tokenizer.get_post_processor().map_or(0, |processor| processor.added_tokens(false));
             if tokens_max <= added {
-                return Err(format!("a text has at most {tokens_max} tokens, of which {added} are marks"));
+                return Err(format!(
+                    "a text has at most {tokens_max} tokens, of which {added} are special tokens"
+                ));
             }
             let direction = own.map(|own| own.direction).unwrap_or_default();
             let cut = TruncationParams { max_length: tokens_max, direction, ..TruncationParams::default() };

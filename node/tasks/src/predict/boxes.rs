@@ -80,7 +80,7 @@ pub(super) fn best(scores: impl Iterator<Item = f32>) -> Result<(usize, f32), St
     let mut best = (0, f32::NEG_INFINITY);
     for (index, score) in scores.enumerate() {
         if score.is_nan() {
-            return Err("it holds a score that is no number".to_owned());
+            return Err("it holds a score that is not a number".to_owned());
         }
         if best.1 < score {
             best = (index, score);
@@ -104,7 +104,7 @@ pub(super) fn checked(index: usize, score: f32, corners: [f32; 4]) -> Result<Det
     if score.is_finite() && corners.iter().all(|corner| corner.is_finite()) {
         Ok(DetectedBox { index, score, corners })
     } else {
-        Err("it holds a box that is no number".to_owned())
+        Err("it holds a box that is not a number".to_owned())
     }
 }
 

@@ -177,7 +177,7 @@ fn count_chunks(mut rest: &[u8]) -> Result<(), String> {
 }
 
 fn too_many_parts(kind: &str, parts: &str) -> String {
-    format!("the {kind} file has more than {PARTS_MAX} {parts}: save it anew")
+    format!("the {kind} file has more than {PARTS_MAX} {parts}: save it again")
 }
 
 /// The first bytes as a person knows them.

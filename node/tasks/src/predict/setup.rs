@@ -243,7 +243,7 @@ fn elements(settings: &Predict, spec: &TensorSpec, frame: &Frame) -> Result<Elem
         None => Ok(vec![otherwise; count]),
         Some([]) => Err(SettingError::new(key, "is empty: give one number, or one for each channel")),
         Some(numbers) if !numbers.iter().all(|number| number.is_finite()) => {
-            Err(SettingError::new(key, "holds what is no number"))
+            Err(SettingError::new(key, "holds a value that is not a number"))
         }
         Some([one]) => Ok(vec![*one; count]),
         Some(numbers) if numbers.len() == count => Ok(numbers.to_vec()),

@@ -45,14 +45,14 @@ async fn requests_that_find_no_room_are_told_and_do_not_pile_up() {
         String::from_utf8_lossy(&said.last().unwrap().payload).into_owned()
     };
     for part in 0..COMMANDS_MAX {
-        assert!(!ask(&mut keeper, part).contains("not taken"));
+        assert!(!ask(&mut keeper, part).contains("not accepted"));
     }
     assert!(ask(&mut keeper, COMMANDS_MAX).contains("too many requests"));
     assert_eq!(keeper.asked.len(), COMMANDS_MAX);
 
     // One of them finds room, and makes some.
     assert!(keeper.asked.next().await.unwrap().is_none());
-    assert!(!ask(&mut keeper, COMMANDS_MAX + 1).contains("not taken"));
+    assert!(!ask(&mut keeper, COMMANDS_MAX + 1).contains("not accepted"));
     leaving.cancel();
-    assert!(ask(&mut keeper, COMMANDS_MAX + 2).contains("about to end"));
+    assert!(ask(&mut keeper, COMMANDS_MAX + 2).contains("shutting down"));
 }

@@ -133,7 +133,7 @@ fn answers(config: &mut Config, field: &Field) -> Result<(), Mistake> {
     for part in field.message()? {
         match part.name.as_str() {
             "decoupled" if part.flag()? => {
-                return Err(part.wrong("a model that ONNX Runtime runs gives one answer to a request"));
+                return Err(part.wrong("a model that ONNX Runtime runs gives one response per request"));
             }
             "decoupled" => {}
             _ => config.unread(&field.name, part),
@@ -211,13 +211,13 @@ fn batching(config: &mut Config, fields: &[Field], max_batch_size: u32) -> Resul
     match size.filter(|_| max_batch_size > 1) {
         Some(size) => {
             if max_batch_size > BATCH_MAX {
-                config.warn(size.line, format!("max_batch_size: at most {BATCH_MAX} rows are joined"));
+                config.warn(size.line, format!("max_batch_size: at most {BATCH_MAX} rows are batched"));
             }
             config.place("batching.max_size", size);
             let batching = &mut config.settings.batching;
             (batching.mode, batching.max_size) = (BatchingMode::On, Some(max_batch_size.min(BATCH_MAX)));
         }
-        None => config.warn(field.line, "dynamic_batching joins nothing, as max_batch_size is not above 1"),
+        None => config.warn(field.line, "dynamic_batching has no effect, as max_batch_size is not above 1"),
     }
     let parts = field.message()?;
     once(parts, &field.name, &["preferred_batch_size", "priority_queue_policy"])?;

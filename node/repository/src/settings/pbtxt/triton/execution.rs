@@ -126,7 +126,7 @@ pub(super) fn parameter(config: &mut Config, field: &Field) -> Result<Option<(St
         }
         ("intra_op_thread_count", Err(_)) => {
             return Err(
-                field.wrong(format!("intra_op_thread_count {:?} is no number", super::super::short(text)))
+                field.wrong(format!("intra_op_thread_count {:?} is not a number", super::super::short(text)))
             );
         }
         // Operators run one after the other, in one thread pool: what these say is so.

@@ -26,7 +26,7 @@ impl Fields for Field {
     fn text(&self) -> Result<&str, Mistake> {
         match &self.value {
             Value::Text(text) => Ok(text),
-            other => Err(self.expected("a text in quotes", other)),
+            other => Err(self.expected("a quoted string", other)),
         }
     }
 

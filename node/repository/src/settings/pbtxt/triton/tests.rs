@@ -79,7 +79,7 @@ fn what_a_file_leaves_out_is_as_in_triton() {
     assert_eq!((large.settings.batching.max_size, large.warnings.len()), (Some(1024), 1));
     assert_eq!(config("instance_group { count: 0 }").settings.instances.count, Some(1));
     let warnings = warnings("dynamic_batching {}");
-    assert_eq!(warnings, ["1: dynamic_batching joins nothing, as max_batch_size is not above 1"]);
+    assert_eq!(warnings, ["1: dynamic_batching has no effect, as max_batch_size is not above 1"]);
 }
 
 #[test]
@@ -201,8 +201,8 @@ fn what_cannot_be_kept_is_refused_with_its_reason() {
         ("model_transaction_policy { decoupled: true }", "1, decoupled: a model that ONNX Runtime runs"),
         ("\nmax_batch_size: -1", "2, max_batch_size: -1 is not within 0 to"),
         ("max_batch_size: 1\nmax_batch_size: 2", "2, max_batch_size: it is set in line 1 already"),
-        ("max_batch_size: \"1\"", "1, max_batch_size: a whole number was expected, not a text in quotes"),
-        ("name: weld", "1, name: a text in quotes was expected, not weld"),
+        ("max_batch_size: \"1\"", "1, max_batch_size: a whole number was expected, not a quoted string"),
+        ("name: weld", "1, name: a quoted string was expected, not weld"),
         ("instance_group { kind: KIND_TPU }", "1, kind: there is no KIND_TPU"),
         ("instance_group { count: -1 }", "1, count: -1 is not within 0 to"),
         ("version_policy { newest {} }", "1, newest: there is no such policy"),
