@@ -1,9 +1,9 @@
 //! The command line: which commands there are, and the flags they share.
 
-use std::path::PathBuf;
+use std::{fmt::Write as _, path::PathBuf};
 
 use clap::{
-    Args, CommandFactory as _, Parser, Subcommand,
+    Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand,
     builder::StyledStr,
     error::{ContextKind, ContextValue, ErrorKind},
 };
@@ -33,64 +33,65 @@ Settings: a file (--config), LINESIDE__SECTION__KEY in the environment, flags; s
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show a whole cluster on this machine: models, load, a killed node, nothing lost
-    Demo(commands::demo::DemoArgs),
-    /// Run models and serve HTTP, in one process
+    /// Run models and serve HTTP in one process
     Up(commands::member::UpArgs),
-    /// Make this machine a member with a token, and end: its service is started afterwards
-    Join(commands::join::JoinArgs),
-    /// Run models
+    /// Run models only
     Node(commands::member::NodeArgs),
-    /// Serve HTTP and forward calls to nodes
+    /// Serve HTTP only, and forward requests to nodes
     Gateway(commands::member::GatewayArgs),
-    /// Make, list and take back tokens, each of which makes one machine a member
-    #[command(subcommand)]
-    Token(commands::token::TokenCommand),
-    /// Make, list and take back API keys, for programs that come over HTTP without a certificate
-    #[command(subcommand)]
-    Keys(commands::keys::KeysCommand),
-    /// Make, sign, renew, revoke and show identities
-    #[command(subcommand)]
-    Certs(commands::certs::Certs),
-    /// Install and show the ONNX Runtime library
+    /// Demonstrate failover with a temporary cluster on this machine
+    Demo(commands::demo::DemoArgs),
+    /// Install or locate the ONNX Runtime library
     #[command(subcommand)]
     Runtime(commands::runtime::Runtime),
-    /// Check and show the settings
+    /// Check, show and push settings
     #[command(subcommand)]
     Config(commands::config::ConfigCommand),
-    /// List the members of the cluster, dead ones too
-    Members(commands::members::MembersArgs),
-    /// List, load and unload models, and check what a repository holds
+    /// List, check, push, load and roll back models
     Models(commands::models::ModelsArgs),
-    /// Show how new versions of models prove themselves, and decide it
+    /// Show, promote or abort canary rollouts
     #[command(subcommand)]
     Rollout(commands::rollout::RolloutCommand),
-    /// Say in one look whether the cluster is well
-    Status(commands::status::StatusArgs),
-    /// Call a model
+    /// Send an image or tensors to a model
     Infer(commands::infer::InferArgs),
-    /// Ask a language model, or talk with it
+    /// Prompt a language model, or chat with it
     Run(commands::run::RunArgs),
-    /// Hand in requests for later, list them, cancel them, run them again
+    /// Submit, list, cancel and retry asynchronous requests
     Jobs(commands::jobs::JobsArgs),
-    /// Take a machine out of work: a member finishes what it has, leaves the cluster and ends
+    /// Show whether the cluster is healthy
+    Status(commands::status::StatusArgs),
+    /// List the members, including those that are down
+    Members(commands::members::MembersArgs),
+    /// Measure the round-trip time to members
+    Ping(commands::ping::PingArgs),
+    /// Create, list and revoke join tokens
+    #[command(subcommand)]
+    Token(commands::token::TokenCommand),
+    /// Join a cluster with a token, without starting the member
+    Join(commands::join::JoinArgs),
+    /// Shut a member down gracefully, after its running requests
     Drain(commands::drain::DrainArgs),
-    /// Give a node no new work; it finishes what it has, and stays a member
+    /// Stop sending work to a node, which stays a member
     Cordon(commands::drain::CordonArgs),
-    /// Give a node work again
-    Undrain(commands::drain::UndrainArgs),
-    /// Break a cluster on this machine again and again, under load, and say what became of every request
+    /// Send work to a cordoned node again (alias: undrain)
+    #[command(visible_alias = "undrain")]
+    Uncordon(commands::drain::UncordonArgs),
+    /// Create, list and revoke API keys
+    #[command(subcommand)]
+    Keys(commands::keys::KeysCommand),
+    /// Manage certificates and the certificate authority (CA)
+    #[command(subcommand)]
+    Certs(commands::certs::Certs),
+    /// Explain an error code and how to fix it
+    Explain(commands::explain::ExplainArgs),
+    /// Inject faults into a temporary cluster under load, and verify every response
     Torture(commands::torture::TortureArgs),
-    /// Measure a cluster on this machine
+    /// Benchmark a temporary cluster on this machine
     #[command(subcommand)]
     Bench(commands::bench::BenchCommand),
-    /// Measure the round trip to a member
-    Ping(commands::ping::PingArgs),
-    /// Say what the code of an error means, and what to do
-    Explain(commands::explain::ExplainArgs),
-    /// Write the script that completes commands and flags in a shell
+    /// Print a shell completion script
     Completions(commands::completions::CompletionsArgs),
-    /// Write the manual pages
+    /// Generate the man pages
     Man(commands::completions::ManArgs),
     /// Try a model in a process of its own; nodes do that themselves
     #[command(hide = true)]
@@ -98,6 +99,38 @@ enum Command {
     /// Run a model in a process of its own; nodes do that themselves
     #[command(hide = true)]
     RunModel(commands::isolated::IsolatedArgs),
+}
+
+/// The groups of `--help`, each with its first command. A group ends where the next one begins.
+const GROUPS: [(&str, &str); 5] = [
+    ("Serve", "up"),
+    ("Models", "models"),
+    ("Cluster", "status"),
+    ("Security", "keys"),
+    ("Tools", "explain"),
+];
+
+/// Lists the commands in their groups, which clap cannot do itself.
+///
+/// Scripts find the commands below `Commands:`, indented by two spaces, until the next heading that is not indented.
+fn with_groups(command: clap::Command) -> clap::Command {
+    let styles = command.get_styles();
+    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let mut list = String::new();
+    for sub in command.get_subcommands().filter(|sub| !sub.is_hide_set()) {
+        let name = sub.get_name();
+        // Writing to a String cannot fail.
+        if let Some((group, _)) = GROUPS.iter().find(|(_, first)| *first == name) {
+            let _ = writeln!(list, "\n {header}{group}:{header:#}");
+        }
+        let about = sub.get_about().map(ToString::to_string).unwrap_or_default();
+        let _ = writeln!(list, "  {literal}{name:12}{literal:#} {about}");
+    }
+    let template = format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{header}Commands:{header:#}{list}\n\
+         {header}Options:{header:#}\n{{options}}{{after-help}}"
+    );
+    command.help_template(template)
 }
 
 /// What people type who know other programs, and how it is called here.
@@ -142,7 +175,9 @@ impl Cli {
     /// Reads the command line; ends the process where that is wrong, or asks for help.
     pub(crate) fn read() -> Self {
         let first = std::env::args().nth(1);
-        Self::try_parse().unwrap_or_else(|error| with_tip(error, first.as_deref()).exit())
+        let matches = with_groups(Self::command()).try_get_matches();
+        let cli = matches.and_then(|matches| Self::from_arg_matches(&matches));
+        cli.unwrap_or_else(|error| with_tip(error, first.as_deref()).exit())
     }
 
     /// Does what the command line says.
@@ -170,7 +205,7 @@ impl Cli {
             Command::Jobs(args) => args.run(),
             Command::Drain(args) => args.run(),
             Command::Cordon(args) => args.run(),
-            Command::Undrain(args) => args.run(),
+            Command::Uncordon(args) => args.run(),
             Command::Torture(args) => commands::torture::run(args),
             Command::Bench(command) => command.run(),
             Command::Ping(args) => args.run(),

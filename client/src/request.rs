@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::{Stream, stream};
 use lineside_wire::{
     CallContext, Datatype, Fault, FaultCode, InferParams, ModelName, ModelVersion, Parameter, Parameters,
-    Tensor, bytes_tensor, join_tensors,
+    Task, Tensor, bytes_tensor, join_tensors,
 };
 use tokio::time::Instant;
 
@@ -27,6 +27,7 @@ pub struct InferRequest {
     client: Client,
     model: Option<ModelName>,
     version: Option<ModelVersion>,
+    task: Option<Task>,
     inputs: Vec<Tensor>,
     outputs: Vec<String>,
     parameters: Parameters,
@@ -44,6 +45,7 @@ impl InferRequest {
             wrong: model.as_ref().err().map(ToString::to_string),
             model: model.ok(),
             version: None,
+            task: None,
             inputs: Vec::new(),
             outputs: Vec::new(),
             parameters: Parameters::new(),
@@ -55,6 +57,12 @@ impl InferRequest {
     /// Wants this version; without it the node's latest runs.
     pub const fn version(mut self, version: u64) -> Self {
         self.version = Some(ModelVersion(version));
+        self
+    }
+
+    /// Runs a task of the model. The inputs and outputs are then those that [`Task`] describes.
+    pub const fn task(mut self, task: Task) -> Self {
+        self.task = Some(task);
         self
     }
 
@@ -165,7 +173,7 @@ impl InferRequest {
             inputs,
             outputs: self.outputs,
             parameters: self.parameters,
-            task: None,
+            task: self.task,
             classification: Default::default(),
         };
         let call = InferCall { params, payload, deadline, context: self.context };

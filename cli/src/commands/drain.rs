@@ -1,4 +1,4 @@
-//! `lineside drain | cordon | undrain`: takes a machine out of work, and lets it back in.
+//! `lineside drain | cordon | uncordon`: takes a machine out of work, and lets it back in.
 
 mod operator;
 mod wait;
@@ -62,9 +62,9 @@ pub(crate) struct CordonArgs {
     force: bool,
 }
 
-/// `lineside undrain`.
+/// `lineside uncordon`.
 #[derive(Debug, Args)]
-pub(crate) struct UndrainArgs {
+pub(crate) struct UncordonArgs {
     #[command(flatten)]
     order: OrderArgs,
 }
@@ -102,14 +102,14 @@ impl CordonArgs {
             }
             let name = label(rows, row);
             operator.order(&name, row, method::MEMBER_CORDON).await?;
-            let text = format!("{name} takes no new work, until: lineside undrain {name}\n");
+            let text = format!("{name} takes no new work, until: lineside uncordon {name}\n");
             format.write(text, &done(row, &name, "cordoned"))?;
             Ok(Exit::Ok)
         })
     }
 }
 
-impl UndrainArgs {
+impl UncordonArgs {
     pub(crate) fn run(self) -> Outcome {
         let format = self.order.format.output;
         self.order.run(async move |operator: &Operator, rows: &[MemberRow], row: &MemberRow| {

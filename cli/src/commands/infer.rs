@@ -1,9 +1,10 @@
 //! `lineside infer`: one call of a model, from the command line.
 
+mod image;
 mod inputs;
 mod outputs;
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use lineside_client::{Answer, CallError, Roster};
@@ -24,6 +25,9 @@ use inputs::{GivenInput, GivenShape};
 pub(crate) struct InferArgs {
     /// The model's name
     model: String,
+    /// A JPEG, PNG, BMP or TIFF file: prints the model's labels or boxes, and its verdict
+    #[arg(conflicts_with_all = ["input", "shape", "output_name"])]
+    image: Option<PathBuf>,
     /// Only this version [default: the latest that serves]
     #[arg(long = "version", id = "model_version", value_name = "N")]
     version: Option<ModelVersion>,
@@ -48,6 +52,7 @@ pub(crate) struct InferArgs {
 /// Below the help text.
 const EXAMPLES: &str = "\
 Examples:
+  lineside infer surface-defects part.jpg
   lineside infer add --input a=[1,2] --input b=[3,4]
   lineside infer vibration-anomaly --input features=@row.json --deadline 500ms -o json
   lineside infer surface-defects --input image=@parts.f32 --shape image=10,1,64,64";
@@ -61,7 +66,7 @@ fn deadline(text: &str) -> Result<Duration, String> {
 impl InferArgs {
     /// Calls the model and shows the answer.
     pub(crate) fn run(self) -> Outcome {
-        let Self { model, version, input, shape, deadline, output_name, connect, format } = self;
+        let Self { model, image, version, input, shape, deadline, output_name, connect, format } = self;
         connect.run(async move |client| {
             let list = client.members().await.map_err(|error| not_answered(&error))?;
             let roster = Roster::new(list);
@@ -76,20 +81,23 @@ impl InferArgs {
             } else {
                 info
             };
-            let tensors = inputs::tensors(&input, &shape, info)?;
             let mut request = client.infer(&model).deadline(deadline);
             if let Some(ModelVersion(version)) = version {
                 request = request.version(version);
             }
-            for tensor in tensors {
-                request = request.tensor(tensor);
+            if let Some(file) = &image {
+                request = image::attach(request, file, info)?;
+            } else {
+                for tensor in inputs::tensors(&input, &shape, info)? {
+                    request = request.tensor(tensor);
+                }
             }
             for name in &output_name {
                 request = request.output(name);
             }
             let start = Instant::now();
-            let answer = request.send().await.map_err(|error| not_inferred(&error, info))?;
-            show(&roster, &answer, start.elapsed(), format.output)
+            let answer = request.send().await.map_err(|error| not_inferred(&error, info, image.is_some()))?;
+            show(&roster, &answer, start.elapsed(), image.is_some(), format.output)
         })
     }
 }
@@ -144,7 +152,7 @@ fn takes(model: &ModelInfo) -> String {
 }
 
 /// A call that failed, and whether the model may have run.
-fn not_inferred(error: &CallError, model: &ModelInfo) -> Failure {
+fn not_inferred(error: &CallError, model: &ModelInfo, is_image: bool) -> Failure {
     let remedy = match error {
         CallError::UnknownModel { .. } | CallError::UnknownVersion { .. } => {
             "`lineside models` lists the models".to_owned()
@@ -156,17 +164,19 @@ fn not_inferred(error: &CallError, model: &ModelInfo) -> Failure {
         }
         CallError::Late { .. } => "try again with a longer --deadline; the model may have run".to_owned(),
         CallError::Lost { .. } => "try again; the model may have run".to_owned(),
+        CallError::Refused { .. } if is_image => image::FORMATS.to_owned(),
         CallError::Refused { .. } => takes(model),
     };
     Failure::new(Exit::Failure, format!("{} gave no answer", model.name), error, remedy)
 }
 
-fn show(roster: &Roster, answer: &Answer, took: Duration, format: Format) -> Outcome {
+fn show(roster: &Roster, answer: &Answer, took: Duration, is_image: bool, format: Format) -> Outcome {
     let row = roster.rows().iter().find(|row| row.node == answer.node);
     let node = row.map_or_else(|| answer.node.short(), |row| label(roster.rows(), row));
+    let prediction = is_image.then(|| image::prediction(answer)).transpose()?;
     match format {
-        Format::Json => output::json(&outputs::json(answer, &node, took))?,
-        Format::Table => output::data(outputs::text(answer, &node, took))?,
+        Format::Json => output::json(&outputs::json(answer, prediction, &node, took))?,
+        Format::Table => output::data(outputs::text(answer, prediction.as_ref(), &node, took))?,
     }
     Ok(Exit::Ok)
 }

@@ -56,7 +56,7 @@ struct EngineArgs {
     /// The model repository [default: models in the data directory]
     #[arg(long, value_name = "DIR")]
     models: Option<String>,
-    /// The ONNX Runtime library [default: searched for, see `lineside runtime show`]
+    /// The ONNX Runtime library [default: searched for, and installed if there is none]
     #[arg(long, value_name = "PATH")]
     onnxruntime: Option<String>,
 }
@@ -188,6 +188,11 @@ fn start(
     let loaded = config_source.load()?;
     loaded.check_paths()?;
     log::start(&loaded.config.log);
+    // A service downloads nothing: systemd would repeat a failed download every two seconds.
+    if roles.node && std::env::var_os("NOTIFY_SOCKET").is_none() {
+        let named = loaded.config.node.onnxruntime.as_deref();
+        lineside_node::runtime::ensure(named, &mut |step| tracing::info!("{step}"))?;
+    }
     log::hold_back(&loaded.config.log);
     match beginning {
         Beginning::Usual => {}

@@ -35,7 +35,7 @@ pub(crate) struct Shell {
 
 impl Shell {
     pub(crate) fn new(page: &str) -> Self {
-        // The quickstart installs the runtime, and the other pages assume it.
+        // Installed here, so that a slow download does not count against the timeout of `lineside up`.
         lineside_node::runtime::ensure(None, &mut |_| {}).expect("ONNX Runtime can be installed");
         let home = tempfile::tempdir().expect("a home");
         let udp = || {

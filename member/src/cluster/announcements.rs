@@ -58,7 +58,9 @@ pub(crate) async fn announce_changes(
             told = true;
             local.set_loaded();
             if node.models().is_empty() {
-                tracing::warn!("the model repository is empty: put <name>/1/model.onnx there");
+                tracing::info!(
+                    "no models yet: waiting for other nodes' models, or for NAME/1/model.onnx in the repository"
+                );
             }
         }
         tokio::select! {

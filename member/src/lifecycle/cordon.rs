@@ -84,7 +84,7 @@ pub(crate) fn is_cordoned(state: &Path) -> bool {
         true
     });
     if there {
-        tracing::warn!(file = %file.display(), "this member is cordoned: it takes no new work until `lineside undrain`");
+        tracing::warn!(file = %file.display(), "this member is cordoned: it takes no new work until `lineside uncordon`");
     }
     there
 }

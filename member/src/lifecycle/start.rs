@@ -61,12 +61,13 @@ pub(crate) async fn start(
     reloads: watch::Receiver<u64>,
 ) -> Result<RunningMember, MemberError> {
     let data_dir = data_dir::lock(&config.data_dir())?;
+    let was_used = data_dir::state_directory(config).exists();
     port_check::check(config, roles)?;
     let library = roles.node.then(|| runtime::find(config.node.onnxruntime.as_deref())).transpose()?;
     let bootstrap = bootstrap::bootstrap(config, roles, options).await?;
     let prefetched = Box::pin(prefetch(config, roles, &options.config_source, &bootstrap)).await?;
     let (mut running, started) = assemble(prefetched, roles, options, reloads, data_dir, library, bootstrap)?;
-    started.log(config);
+    started.log(config, was_used);
     if let Some(greet) = &options.on_started {
         let greeting = greet(started);
         running.background.spawn(async move {

@@ -29,8 +29,8 @@ pub struct Started {
 }
 
 impl Started {
-    /// Says in the log that the member is up.
-    pub(crate) fn log(&self, config: &Config) {
+    /// Says in the log that the member is up. `was_used`: a member has run with this data directory before.
+    pub(crate) fn log(&self, config: &Config, was_used: bool) {
         let Self { state, addresses, .. } = self;
         let made = self.origin == IdentityOrigin::Created;
         tracing::info!(
@@ -46,10 +46,10 @@ impl Started {
             made_cluster = made,
             "up"
         );
-        if made {
+        if made && was_used {
             tracing::warn!(
-                "no identity was here, so a new cluster was made: if this machine was to join another one, stop it, move \
-                 its data directory away and start it with a line from there (`lineside token create`)"
+                "this data directory was used before but had no identity, so a new cluster was created: to rejoin the old \
+                 one, stop this member, move the directory away and run a join command from `lineside token create`"
             );
         }
     }

@@ -5,6 +5,7 @@ use lineside_wire::Role;
 use serde_json::Value;
 
 const OK: i32 = 0;
+const USAGE: i32 = 2;
 const DEGRADED: i32 = 3;
 const UNREACHABLE: i32 = 4;
 
@@ -124,6 +125,71 @@ async fn infer_calls_a_model_from_the_command_line() {
 
     let unknown = floor.lineside("gateway", &["infer", "subtract", "--input", "a=[1]"]).await;
     unknown.assert_failed(1, &["no model subtract", "add 1"]);
+}
+
+#[tokio::test]
+async fn infer_sends_an_image_and_prints_labels_and_verdict() {
+    let mut floor = Floor::empty(&["add", "surface-defects"]).await;
+    floor.start_all([Plan::node("press")]).await;
+    let image = concat!(env!("CARGO_MANIFEST_DIR"), "/../models/samples/surface-defects/scratch-00.png");
+
+    let text = floor.lineside("press", &["infer", "surface-defects", image]).await;
+    assert_eq!(text.code, Some(OK), "{text:?}");
+    assert!(
+        text.stdout.starts_with("1.000  scratch\n") && text.stdout.contains("\nverdict: NOK\n"),
+        "{text:?}"
+    );
+    let document = json(&floor.lineside("press", &["infer", "surface-defects", image, "-o", "json"]).await);
+    assert_eq!(document["labels"][0]["label"], "scratch", "{document}");
+    assert_eq!(document["verdict"], "NOK", "{document}");
+    assert_eq!(document["node_name"], "press", "{document}");
+
+    let no_images = floor.lineside("press", &["infer", "add", image]).await;
+    no_images.assert_failed(USAGE, &["add does not accept images", "[predict]", "--input"]);
+    let missing = floor.lineside("press", &["infer", "surface-defects", "absent.jpg"]).await;
+    missing.assert_failed(USAGE, &["cannot read the image", "absent.jpg"]);
+    let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+    let no_image = floor.lineside("press", &["infer", "surface-defects", manifest]).await;
+    no_image.assert_failed(1, &["not a JPEG, PNG, BMP or TIFF"]);
+}
+
+#[tokio::test]
+async fn uncordon_undoes_a_cordon() {
+    let floor = Floor::with_nodes(["press", "weld"]).await;
+    for (command, is_cordoned) in [("cordon", true), ("uncordon", false)] {
+        let done = floor.lineside("weld", &[command]).await;
+        assert_eq!(done.code, Some(OK), "{done:?}");
+        floor
+            .sees("gateway", "weld", command, |row| {
+                row.member.as_ref().is_some_and(|member| member.cordoned == is_cordoned)
+            })
+            .await;
+    }
+}
+
+#[test]
+fn help_groups_the_commands_and_completions_know_the_alias() {
+    let stdout = |arguments: &[&str]| {
+        let done = std::process::Command::new(lineside_tests::lineside()).args(arguments).output().unwrap();
+        assert!(done.status.success(), "{done:?}");
+        String::from_utf8(done.stdout).unwrap()
+    };
+    let help = stdout(&["--help"]);
+    let starts = [
+        "\nCommands:\n Serve:\n  up ",
+        "\n Models:\n  models ",
+        "\n Cluster:\n  status ",
+        "\n Security:\n  keys ",
+        "\n Tools:\n  explain ",
+        "\nOptions:\n  -h, --help",
+    ];
+    for start in starts {
+        assert!(help.contains(start), "{start:?} is not in {help}");
+    }
+    assert!(!help.contains("try-model") && help.lines().all(|line| line.len() <= 100), "{help}");
+    let completions = stdout(&["completions", "bash"]);
+    assert!(completions.contains("uncordon") && completions.contains("undrain"));
+    assert!(stdout(&["man"]).contains("uncordon"));
 }
 
 /// What ONNX Runtime leaves behind where its telemetry is on: an identity in the directory for temporary files.

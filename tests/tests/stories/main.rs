@@ -11,6 +11,7 @@ mod draining;
 mod engine;
 mod failing;
 mod faults;
+mod first_start;
 mod forming;
 mod gateways;
 mod health;

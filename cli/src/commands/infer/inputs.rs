@@ -1,6 +1,9 @@
 //! Inputs from the command line: text and files become tensors of the types that the model declares.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use bytes::Bytes;
 use half::{bf16, f16};
@@ -125,7 +128,8 @@ fn tensor(given: &InputSource, shape: Option<&[u64]>, spec: &TensorSpec) -> Resu
     Tensor::new(&spec.name, spec.datatype, dims, bytes).map_err(|error| error.to_string())
 }
 
-fn read(path: &PathBuf) -> Result<Vec<u8>, String> {
+/// Reads a file that fits into a call.
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", path.display());
     let length = fs::metadata(path).map_err(failed)?.len();
     if length > FILE_BYTES_MAX {

@@ -5,15 +5,21 @@ use std::time::Duration;
 use half::{bf16, f16};
 use lineside_client::{Answer, Element, Output};
 use lineside_wire::Datatype;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
+use super::image;
 use crate::output::time_us;
 
 /// Elements of an output that a person is shown; `-o json` has all.
 const SHOWN_MAX: usize = 16;
 
-/// The answer as one JSON object; elements flat, row by row.
-pub(super) fn json(answer: &Answer, node_name: &str, took: Duration) -> Value {
+/// The answer as one JSON object; elements flat, row by row. A prediction's fields replace `outputs`.
+pub(super) fn json(
+    answer: &Answer,
+    prediction: Option<Map<String, Value>>,
+    node_name: &str,
+    took: Duration,
+) -> Value {
     let output = |output: &Output| {
         json!({
             "name": output.name(),
@@ -22,7 +28,7 @@ pub(super) fn json(answer: &Answer, node_name: &str, took: Duration) -> Value {
             "data": elements(output),
         })
     };
-    json!({
+    let mut document = json!({
         "model": answer.model.as_str(),
         "version": answer.version,
         "outputs": answer.outputs().iter().map(output).collect::<Vec<_>>(),
@@ -32,12 +38,22 @@ pub(super) fn json(answer: &Answer, node_name: &str, took: Duration) -> Value {
         "queue_us": micros(answer.queued),
         "run_us": micros(answer.ran),
         "total_us": micros(took),
-    })
+    });
+    if let (Some(prediction), Some(fields)) = (prediction, document.as_object_mut()) {
+        fields.shift_remove("outputs");
+        fields.extend(prediction);
+    }
+    document
 }
 
-/// The answer in lines: an output each, then who gave it and how long it took.
-pub(super) fn text(answer: &Answer, node_name: &str, took: Duration) -> String {
-    let mut lines: Vec<_> = answer.outputs().iter().map(line).collect();
+/// The answer in lines: an output each or the prediction, then who gave it and how long it took.
+pub(super) fn text(
+    answer: &Answer,
+    prediction: Option<&Map<String, Value>>,
+    node_name: &str,
+    took: Duration,
+) -> String {
+    let mut lines = prediction.map_or_else(|| answer.outputs().iter().map(line).collect(), image::lines);
     let time = |time: Duration| time_us(micros(time));
     lines.push(format!(
         "{} version {} on {node_name}, tries {}, queued {}, ran {}, in all {}",

@@ -35,6 +35,8 @@ pub(super) struct StartupBanner {
     tail: String,
     /// The line that makes another machine a member, for stdout.
     line: Option<String>,
+    /// Whether this machine has just joined, and gets the cluster's models.
+    is_fetching: bool,
 }
 
 impl StartupBanner {
@@ -56,8 +58,9 @@ impl StartupBanner {
         if let Some(http) = own.http.or(file.http) {
             head.push_str(&gateway_lines(http, file.grpc, login.as_deref(), config));
         }
-        let mut banner =
-            Self { head, tail: tail(started.origin, own.authority, line.is_some(), config), line };
+        let tail = tail(started.origin, own.authority, line.is_some(), config);
+        let is_fetching = started.origin == IdentityOrigin::Joined && config.node.share != Some(false);
+        let mut banner = Self { head, tail, line, is_fetching };
         if !is_seen() {
             banner.write_line();
         }
@@ -72,7 +75,7 @@ impl StartupBanner {
                 sleep(LOOK_EVERY).await;
             }
             let models = models.map(|(node, directory)| {
-                self::models(&node.models(), &node.refused(), node.ready(), &directory)
+                self::models(&node.models(), &node.refused(), node.ready(), self.is_fetching, &directory)
             });
             output::note(format_args!("{}{}{}", self.head, models.unwrap_or_default(), self.tail));
             self.write_line();
@@ -132,14 +135,24 @@ fn gateway_lines(http: SocketAddr, grpc: Option<SocketAddr>, login: Option<&str>
 }
 
 /// How many models serve, which do not and why, and where one is put.
-fn models(models: &[ModelInfo], refused: &[RefusedEntry], is_ready: bool, directory: &str) -> String {
+fn models(
+    models: &[ModelInfo],
+    refused: &[RefusedEntry],
+    is_ready: bool,
+    is_fetching: bool,
+    directory: &str,
+) -> String {
     let (serve, rest): (Vec<_>, Vec<_>) = models.iter().partition(|model| model.state == ModelState::Ready);
     let count = match (serve.len(), is_ready) {
         (0, true) if rest.is_empty() => "none yet: copy one".to_owned(),
         (serve, true) => format!("{serve} serve; copy more"),
         (serve, false) => format!("{serve} serve, others are still being loaded; copy more"),
     };
-    let mut text = format!("  models    {count} to {directory}/NAME/1/model.onnx\n");
+    let mut text = if is_fetching {
+        "  models    fetching them from the cluster; `lineside models copies` shows the progress\n".to_owned()
+    } else {
+        format!("  models    {count} to {directory}/NAME/1/model.onnx\n")
+    };
     let missing = rest.iter().filter(|model| model.state == ModelState::Unavailable);
     let missing = missing
         .map(|model| (format!("{} {}", model.name, model.version), model.reason.clone().unwrap_or_default()));
@@ -206,14 +219,14 @@ mod tests {
         ];
         let refused =
             RefusedEntry { path: "a model.onnx".into(), reason: "it cannot name a model".to_owned() };
-        let text = models(&found, &[refused], true, "/m");
+        let text = models(&found, &[refused], true, false, "/m");
         assert!(text.starts_with("  models    1 serve; copy more to /m/NAME/1/model.onnx\n"), "{text}");
         assert!(text.contains("weld 2 does not: not an? ONNX model\n"), "{text}");
         assert!(text.contains("a model.onnx does not: it cannot name a model\n"), "{text}");
-        assert!(models(&[], &[], true, "/m").contains("none yet: copy one to /m/"));
+        assert!(models(&[], &[], true, false, "/m").contains("none yet: copy one to /m/"));
         let many: Vec<_> = (0..20).map(|n| info(&format!("m{n}"), ModelState::Unavailable, None)).collect();
-        assert!(models(&many, &[], true, "/m").contains("and 12 more: lineside models"));
-        assert!(models(&found[..1], &[], false, "/m").contains("still being loaded"));
+        assert!(models(&many, &[], true, false, "/m").contains("and 12 more: lineside models"));
+        assert!(models(&found[..1], &[], false, false, "/m").contains("still being loaded"));
     }
 
     #[test]
