@@ -40,76 +40,76 @@ const OF_THE_GATEWAY: [(&str, u16, &str, &str); 19] = [
     (
         "UNAUTHENTICATED",
         401,
-        "a key is needed, or the one that was sent is not valid",
-        "send one that `lineside keys create` printed, as X-Api-Key or as a bearer token",
+        "the API key is missing or invalid",
+        "send a key from `lineside keys create` as X-Api-Key or as a bearer token",
     ),
-    ("NOT_FOUND", 404, "nothing is served at this path", "look at /docs of the same address for the paths"),
-    (
-        "METHOD_NOT_ALLOWED",
-        405,
-        "the path takes another HTTP method",
-        "use one that the header `allow` names",
-    ),
+    ("NOT_FOUND", 404, "unknown path", "see /docs on the same address for the paths"),
+    ("METHOD_NOT_ALLOWED", 405, "wrong HTTP method", "use one that the `allow` header names"),
     (
         "REQUEST_TIMEOUT",
         408,
-        "the body of the request stopped coming, or came too slowly",
-        "send as many bytes as Content-Length says; look at the network between",
+        "the body stalled for 10 s or was incomplete at `gateway.deadline`",
+        "send as many bytes as Content-Length says, and check the network",
     ),
     (
         "UNSUPPORTED_MEDIA_TYPE",
         415,
-        "the body is compressed, or a picture, in a form that is not read",
-        "send it as the message says",
+        "unsupported compression or image format",
+        "use a format that the message names",
     ),
-    ("UPGRADE_REQUIRED", 426, "this path is for a WebSocket", "connect with a WebSocket client"),
-    ("NOT_IMPLEMENTED", 501, "this process cannot do it", "see the message for what can"),
+    ("UPGRADE_REQUIRED", 426, "the path needs a WebSocket", "connect with a WebSocket client"),
     (
-        "CHANGE_FAILED",
-        400,
-        "a node could not load or unload the model",
-        "`nodes` of the answer says which, and why",
+        "NOT_IMPLEMENTED",
+        501,
+        "this process does not support the request",
+        "see the message for an alternative",
     ),
-    ("NOT_READY", 503, "this gateway can get no model served now", "`lineside status` says what is missing"),
-    ("JOB_NOT_FOUND", 404, "the id is none of a job", "`lineside jobs` lists those there are"),
+    ("CHANGE_FAILED", 400, "a load or unload failed", "see `nodes` in the response"),
+    ("NOT_READY", 503, "a health check failed", "`lineside status` shows what is missing"),
+    ("JOB_NOT_FOUND", 404, "unknown job id", "`lineside jobs` lists the jobs"),
     (
         "JOB_GONE",
         410,
-        "the job's time is over, or it is not one of yours",
-        "fetch results sooner, or keep them longer (jobs.keep_results)",
+        "the job has expired or is not yours",
+        "fetch results sooner, or raise `jobs.keep_results`",
     ),
     (
         "JOB_HAS_NO_ANSWER",
         409,
-        "the job was cancelled, or failed without an answer",
-        "`lineside jobs ID` says which, and why; `lineside jobs retry ID` runs a failed one again",
+        "the job was cancelled, or failed without a response",
+        "`lineside jobs ID` shows why, and `lineside jobs retry ID` runs it again",
     ),
     (
         "REQUEST_IN_PROGRESS",
         409,
-        "a request with this Idempotency-Key is being taken just now",
-        "send it again: the answer is the same job",
+        "a request with this `Idempotency-Key` is still being accepted",
+        "retry: the response is the same job",
     ),
     (
         "IDEMPOTENCY_KEY_REUSED",
         422,
-        "this Idempotency-Key came with another body before",
-        "give each request a key of its own",
+        "the `Idempotency-Key` was already used with a different body",
+        "give each request its own key",
     ),
-    ("FILE_OF_BATCH", 409, "the file belongs to a batch", "it is deleted with the batch (jobs.keep_results)"),
-    ("JOBS_OFF", 501, "this gateway takes no jobs", "ask another one, or set jobs.enabled"),
+    (
+        "FILE_OF_BATCH",
+        409,
+        "the file belongs to a batch",
+        "wait: it is deleted with the batch, after `jobs.keep_results`",
+    ),
+    ("JOBS_OFF", 501, "jobs are disabled on this gateway", "use another gateway, or set `jobs.enabled`"),
     (
         "STORE_FULL",
         503,
-        "there is no room for another job",
-        "free some of the disk, or raise jobs.count_max or jobs.bytes_max; requests without Prefer: respond-async are served",
+        "the job store is full",
+        "free disk space, or raise `jobs.count_max` or `jobs.bytes_max`; synchronous requests still work",
     ),
-    ("STORE_BROKEN", 503, "the store of jobs fails", "the log of the member says why: look at its disk"),
+    ("STORE_BROKEN", 503, "the job store has failed", "check the member's log and disk"),
     (
         "COPIES_UNAVAILABLE",
         503,
-        "too few of the servers with copies of jobs can be reached",
-        "`lineside jobs engine` says how each of them is, and what to do",
+        "too few job replication servers are reachable",
+        "`lineside jobs engine` shows each server's state and a fix",
     ),
 ];
 
@@ -117,66 +117,56 @@ const OF_THE_GATEWAY: [(&str, u16, &str, &str); 19] = [
 const fn of_fault(code: FaultCode) -> (&'static str, &'static str) {
     match code {
         FaultCode::ParseError => {
-            ("the request is no JSON or MessagePack", "send it as UTF-8; a JSON linter finds the place")
+            ("the request is not valid JSON or MessagePack", "check its syntax, and send JSON as UTF-8")
         }
         FaultCode::InvalidRequest => {
-            ("the request lacks what every request has", "see the message, and /docs for an example")
+            ("the request is malformed", "see the message, and /docs for an example")
         }
-        FaultCode::MethodNotFound => {
-            ("there is no such method here", "`rpc.discover` lists them; releases may differ")
-        }
+        FaultCode::MethodNotFound => ("unknown method", "`rpc.discover` lists the methods of this release"),
         FaultCode::InvalidParams => (
             "the inputs or parameters do not fit the model",
-            "`lineside models NAME` tells names, types and shapes",
+            "`lineside models NAME` shows names, types and shapes",
         ),
-        FaultCode::Internal => {
-            ("a defect of Lineside", "look for the request's id in the log of the member, and report it")
-        }
+        FaultCode::Internal => ("internal error", "find the `request_id` in the member's log, and report it"),
         FaultCode::PermissionDenied => (
-            "the key or certificate may not do this",
-            "`lineside keys list` and `lineside certs roles` say who may",
+            "the key or role does not allow this",
+            "`lineside keys list` and `lineside certs roles` show the permissions",
         ),
-        FaultCode::ModelNotFound => {
-            ("no node has this model or version", "`lineside models` lists those there are")
-        }
+        FaultCode::ModelNotFound => ("unknown model or version", "`lineside models` lists the models"),
         FaultCode::ModelUnavailable => (
-            "the model is known and does not serve now",
-            "`lineside models` says why; while it loads, try again",
+            "no node can serve the model now, or the gateway is still discovering nodes",
+            "`lineside models` shows why; retry while it loads",
         ),
-        FaultCode::Busy => {
-            ("no node has room", "try again after `retry_after_ms`; more nodes, or larger batches, help")
-        }
-        FaultCode::DeadlineExceeded => {
-            ("the time ran out before the model ran", "give it more time, or more nodes")
-        }
+        FaultCode::Busy => (
+            "the nodes or the gateway are full",
+            "retry after `retry_after_ms`; more nodes or larger batches help",
+        ),
+        FaultCode::DeadlineExceeded => ("timed out before the model ran", "raise the timeout, or add nodes"),
         FaultCode::DeadlineExceededRunning => {
-            ("the time ran out while the model ran", "give it more time than the model takes")
+            ("timed out while the model ran", "raise the timeout above the model's run time")
         }
-        FaultCode::Cancelled => {
-            ("the caller called it off", "nothing, unless nobody did: then a proxy closed the connection")
-        }
-        FaultCode::Draining => ("the node is leaving", "try again: another one answers"),
+        FaultCode::Cancelled => (
+            "the request was cancelled",
+            "if the client did not cancel it, check whether a proxy closed the connection",
+        ),
+        FaultCode::Draining => ("the node is shutting down", "retry: another node responds"),
         FaultCode::LimitExceeded => {
-            ("something is larger than a stated limit", "send less, or raise the limit that is named")
+            ("the request exceeds a size limit", "send less, or raise the limit that the message names")
         }
         FaultCode::InferenceFailed => {
-            ("the model ran and failed on this input", "see the message; the input is at fault")
+            ("the model failed on this input", "see the message, and check the input")
         }
         FaultCode::Lost => {
-            ("the node was lost before its answer", "try again, unless running it twice does harm")
+            ("the node was lost and may have run the request", "retry, unless running it twice does harm")
         }
-        FaultCode::Unreachable => {
-            ("no member could be reached", "`lineside members` says who is there; look at the network")
-        }
+        FaultCode::Unreachable => ("no member is reachable", "check `lineside members` and the network"),
         FaultCode::RateLimited => {
-            ("this caller asks too often", "wait as long as Retry-After says; gateway.rate_per_second")
+            ("a rate limit was exceeded", "wait for Retry-After, or raise `gateway.rate_per_second`")
         }
         FaultCode::ModelRejected => {
-            ("the file is no model that may run", "`lineside models check DIRECTORY` says why")
+            ("the model failed validation", "`lineside models check DIRECTORY` shows why")
         }
-        FaultCode::SequenceLost => {
-            ("the state of the sequence is gone", "begin it again with sequence_start")
-        }
+        FaultCode::SequenceLost => ("the sequence's state is gone", "restart it with `sequence_start`"),
     }
 }
 
@@ -219,7 +209,7 @@ impl ExplainArgs {
                 nearest.map_or_else(|| all.to_owned(), |row| format!("did you mean {}? {all}", row.code));
             rows.retain(is_meant);
             if rows.is_empty() {
-                let what = format!("{wanted:?} is no code of an error");
+                let what = format!("{wanted:?} is not an error code");
                 return Err(Failure::new(Exit::Usage, what, "", remedy));
             }
         }
@@ -246,38 +236,9 @@ fn text(row: &Row) -> String {
 }
 
 fn table(rows: &[Row]) -> Table {
-    let mut table = Table::new(["CODE", "HTTP", "MEANS"]).right([1]);
+    let mut table = Table::new(["CODE", "HTTP", "MEANING"]).right([1]);
     for Row { code, status, means, .. } in rows {
         table.row([(*code).to_owned(), status.to_string(), (*means).to_owned()]);
     }
     table
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn every_code_of_the_documentation_is_explained_with_its_status() {
-        let document = include_str!("../../../docs/reference/errors.md");
-        let errors = document.split("\n## Errors\n").nth(1).unwrap().split("\n## ").next().unwrap();
-        let mut told = BTreeSet::new();
-        for line in errors.lines().filter(|line| line.starts_with("| ")) {
-            let mut cells = line.split('|').skip(1);
-            let statuses = cells.next().unwrap();
-            for code in cells.next().unwrap().split('`').skip(1).step_by(2) {
-                let row = rows().into_iter().find(|row| row.code == code);
-                let row = row.unwrap_or_else(|| panic!("{code} is not explained"));
-                // A path that is too long has a status of its own.
-                let fits = statuses.contains(&row.status.to_string()) || code == "INVALID_REQUEST";
-                assert!(fits, "{code} has {statuses}, not {}", row.status);
-                told.insert(code);
-            }
-        }
-        for row in rows() {
-            assert!(told.contains(row.code), "{} is in no row of the document", row.code);
-        }
-    }
 }

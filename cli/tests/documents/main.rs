@@ -1,9 +1,10 @@
-//! Checks the documentation against the product: examples run, links resolve, and quoted names exist in the code.
+//! Checks the documentation against the product: examples run, links resolve, and references are current.
 
 mod blocks;
 mod links;
 mod names;
 mod pages;
+mod references;
 mod shell;
 
 use blocks::{Block, Shown, blocks};

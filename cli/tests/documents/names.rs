@@ -1,4 +1,4 @@
-//! Checks that the metrics and messages that the manual quotes exist in the code.
+//! Checks that the messages that the manual quotes exist in the code.
 
 use crate::pages;
 
@@ -16,19 +16,6 @@ fn first_column(page: &str) -> Vec<&str> {
         .filter_map(|line| line.strip_prefix("| ")?.split(" | ").next())
         .flat_map(|cell| cell.split('`').skip(1).step_by(2))
         .collect()
-}
-
-#[test]
-fn documented_metrics_exist() {
-    let (page, code) = (pages::read("docs/reference/metrics.md"), code());
-    let metrics = first_column(&page);
-    assert!(40 < metrics.len(), "{metrics:?}");
-    for metric in metrics {
-        // The registry adds the prefix and the suffixes.
-        let name = metric.split_once('{').map_or(metric, |(name, _)| name).trim_start_matches("lineside_");
-        let name = name.trim_end_matches("_total").trim_end_matches("_seconds");
-        assert!(code.contains(name), "the manual lists an unknown metric: {metric}");
-    }
 }
 
 #[test]

@@ -90,10 +90,12 @@ impl Shell {
         shell
     }
 
-    /// Runs a command until it succeeds with the expected output. A command that starts a member keeps running.
-    pub(crate) fn run(&mut self, command: &str, expected: Option<&Shown>) {
+    /// Runs a command until it succeeds with the expected output, and returns that. A command that starts a member keeps
+    /// running.
+    pub(crate) fn run(&mut self, command: &str, expected: Option<&Shown>) -> String {
         if starts_a_member(command) {
-            return self.start_member(command);
+            self.start_member(command);
+            return String::new();
         }
         let begin = now();
         loop {
@@ -101,7 +103,7 @@ impl Shell {
             let stdout = String::from_utf8_lossy(&stdout);
             let mismatch = expected.and_then(|expected| expected.is_in(&stdout).err());
             if status.success() && mismatch.is_none() {
-                return;
+                return stdout.into_owned();
             }
             // A member may still be loading a model or discovering the others.
             assert!(

@@ -89,21 +89,21 @@ impl Default for Metrics {
         r.register_collector(Box::new(Arc::clone(&http)));
         r.register_collector(Box::new(Arc::clone(&inferences)));
         r.register_collector(Box::new(Arc::clone(&requests)));
-        r.register("lineside_http_in_flight", "Requests being worked on", in_flight.clone());
+        r.register("lineside_http_in_flight", "Requests in progress", in_flight.clone());
         r.register("lineside_http_connections", "Open connections", connections.clone());
-        r.register("lineside_infer_attempts", "Tries that inferences took", attempts.clone());
-        let help = "Tries beyond the first that inferences took";
+        r.register("lineside_infer_attempts", "Inference attempts", attempts.clone());
+        let help = "Inference attempts after the first";
         r.register("lineside_failovers", help, failovers.clone());
         r.register_collector(Box::new(Arc::clone(&refused)));
-        let help = "TLS handshakes that failed";
+        let help = "Failed TLS handshakes with clients";
         r.register("lineside_tls_handshakes_failed", help, handshakes_failed.clone());
         let sockets = Gauge::default();
         let socket_messages = Counter::default();
         r.register("lineside_websockets", "Open WebSockets", sockets.clone());
-        let help = "Messages that came over WebSockets";
+        let help = "WebSocket messages received";
         r.register("lineside_websocket_messages", help, socket_messages.clone());
         let spans_dropped = Counter::default();
-        let help = "Spans of traces that the collector did not get";
+        let help = "Spans that did not reach the collector";
         r.register("lineside_trace_spans_dropped", help, spans_dropped.clone());
         Self {
             registry,
@@ -198,7 +198,7 @@ impl Metrics {
         mut now: Registry,
     ) -> String {
         if let Some(left) = web {
-            let help = "Time until the certificate for HTTPS ends; 0 while there is none";
+            let help = "Time until the HTTPS certificate expires, or 0 without one";
             let left = i64::try_from(left.as_secs()).unwrap_or(i64::MAX);
             now.register("lineside_web_certificate_expiry_seconds", help, ConstGauge::new(left));
         }
@@ -207,9 +207,9 @@ impl Metrics {
         }
         if let Some(Panic { is_on, leases }) = panic {
             let help =
-                "Whether so many nodes are ejected that ejected ones were called in the last ten seconds";
+                "1 in panic mode: so many nodes are ejected that they were called in the last ten seconds";
             now.register("lineside_panic_mode", help, ConstGauge::new(i64::from(is_on)));
-            let help = "Calls to ejected nodes, because most of them are ejected";
+            let help = "Calls to ejected nodes in panic mode";
             now.register("lineside_panic_calls", help, ConstCounter::new(leases));
         }
         if let Some(membership) = membership {

@@ -23,7 +23,7 @@ impl Jobs {
 fn registry(brokers: Vec<BrokerStatus>, engine: Option<EngineStatus>) -> Registry {
     let mut registry = Registry::default();
     if let Some(engine) = engine {
-        let help = "Whether jobs are copied to other machines";
+        let help = "1 while jobs are being replicated";
         registry.register("lineside_jobs_copied", help, ConstGauge::new(i64::from(engine.is_up)));
     }
     if !brokers.is_empty() {
@@ -38,13 +38,13 @@ struct Snapshot(Vec<BrokerStatus>);
 
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "Whether messages come from a broker and answers go there";
+        let help = "1 while the folder or broker is working";
         let mut family = encoder.encode_descriptor("lineside_broker_up", help, None, MetricType::Gauge)?;
         for broker in &self.0 {
             let up = i64::from(broker.is_connected);
             ConstGauge::new(up).encode(family.encode_family(&[("broker", broker.name.as_str())])?)?;
         }
-        let help = "Messages that came from a broker";
+        let help = "Messages received: taken or refused";
         let mut family =
             encoder.encode_descriptor("lineside_broker_messages", help, None, MetricType::Counter)?;
         for broker in &self.0 {
@@ -53,7 +53,7 @@ impl Collector for Snapshot {
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
             }
         }
-        let help = "Answers that went to a broker";
+        let help = "Responses sent: confirmed, or unwanted if no one was waiting";
         let mut family =
             encoder.encode_descriptor("lineside_broker_answers", help, None, MetricType::Counter)?;
         for broker in &self.0 {

@@ -74,50 +74,41 @@ fn check<T>(value: &T, _place: &T, valid: impl Fn(&T) -> bool) -> bool {
 
 keys! {
     name: "a name of 1 to 48 letters, digits, '-', '_' or '.'", if |name| is_name(name);
-    "Names it in lists, logs and metrics. Answers wait for it by this name: keep it when you change the
-rest."
+    "Name in lists, logs and metrics. Keep it stable, because pending responses refer to it."
     kind: "\"folder\", \"mqtt\", \"mqtt-3.1.1\", \"rabbitmq\", \"redis\" or \"kafka\"";
-    "What it is. \"mqtt\" speaks version 5."
+    "The type of source. \"mqtt\" is version 5."
     url: "an absolute path, or a URL without a password, for example \"mqtts://line-4@broker.lan\"";
-    "Where it is: mqtt://, amqp://, redis:// and kafka://, with TLS mqtts://, amqps://, rediss:// and
-kafkas://. The path is the virtual host of RabbitMQ, or the number of Redis' database. Of Kafka, several
-servers can be named, with commas."
+    "A folder, or an `mqtt://`, `amqp://`, `redis://` or `kafka://` URL. Add `s` to the scheme for TLS.
+The URL's path is the RabbitMQ virtual host or the Redis database number. Separate Kafka servers
+with commas."
     model: "the name of a model", if |model| model.parse::<ModelName>().is_ok();
-    "The model that its requests are for. One that no node serves yet is waited for."
+    "The model to run. Requests wait until a node serves it."
     password_file: "the path of a file, or \"none\"" as OrNone;
-    "The file with the password of the user in the URL, read at each connection."
+    "File with the password of the URL's user, read on each connection."
     ca_file: "the path of a file, or \"auto\"";
-    "The file with the authorities (PEM) that a connection with TLS trusts. \"auto\" is the list of the
-system."
+    "CA file (PEM) for TLS. \"auto\" uses the system's CAs."
     topic: "a topic without wildcards, or \"auto\"", if |topic: &Option<String>| topic.as_deref().is_none_or(is_topic);
-    "Of MQTT: requests come to TOPIC/infer, and answers go to TOPIC/result where a request names no other.
-\"auto\" is lineside/models/MODEL. Of Kafka: they come to TOPIC and go to TOPIC.results, and \"auto\" is
-lineside.MODEL."
+    "MQTT and Kafka topic. \"auto\" is `lineside/models/MODEL` for MQTT and `lineside.MODEL` for Kafka."
     shared: "true or false";
-    "Of MQTT: whether members with the same topic divide its messages among themselves. Without it each does
-all of them; a few brokers cannot divide."
+    "MQTT: use a shared subscription. If false, every member processes every message."
     sparkplug: "a name without '/', '+' and '#', or \"none\"" as OrNone,
         if |group: &Option<String>| group.as_deref().is_none_or(is_sparkplug_id);
-    "Of MQTT: the group of Sparkplug B in which this member shows the results, as an edge node with its name."
+    "MQTT: the Sparkplug B group."
     sparkplug_host: "a name without '/', '+' and '#', or \"none\"" as OrNone,
         if |host: &Option<String>| host.as_deref().is_none_or(is_sparkplug_id);
-    "The host application of Sparkplug without which nothing is shown; results wait for it. \"none\" waits for
-nobody."
+    "MQTT: the Sparkplug host application to wait for."
     queue: "the name of a queue, or \"auto\"",
         if |queue: &Option<String>| queue.as_ref().is_none_or(|queue| queue.len() <= QUEUE_BYTES_MAX);
-    "Of RabbitMQ: where requests come from. One that is not there is made, as a quorum queue. \"auto\" is
-lineside.MODEL."
+    "RabbitMQ request queue. \"auto\" is `lineside.MODEL`."
     stream: "the name of a stream, or \"auto\"",
         if |stream: &Option<String>| stream.as_ref().is_none_or(|stream| stream.len() <= STREAM_BYTES_MAX);
-    "Of Redis: where requests come from. What is done is deleted there. \"auto\" is lineside.MODEL."
+    "Redis request stream. \"auto\" is `lineside.MODEL`."
     answers_max: "a whole number from 1", if |count| *count > 0;
-    "Of Redis: how many answers a stream keeps, read or not. Then the oldest go: they are in the memory of
-its server."
+    "Redis: responses kept per stream, read or not."
     finished: "\"keep\" or \"move\"";
-    "Of a folder: whether files stay when they are done, with their results beside them, or move into done
-and failed below the folder. A long folder is slow to look through."
+    "Folder: \"keep\" processed files, or \"move\" them to `done` and `failed`."
     settle: "a time from 1s to 10m, for example \"2s\"", if |time| SETTLES.contains(time);
-    "Of a folder: how long size and time of a file must stand still for it to be complete."
+    "Folder: how long a file must be unchanged before it is read."
 }
 
 fn is_topic(topic: &str) -> bool {

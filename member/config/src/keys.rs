@@ -181,294 +181,260 @@ fn check<T>(value: &T, _place: &T, valid: impl Fn(&T) -> bool) -> bool {
 keys! {
     member.name: "a name of 1 to 48 letters, digits, '-', '_' or '.', or \"auto\"",
         if |name| name.as_deref().is_none_or(is_name);
-    "The member's name for people: in lists, logs and metrics. \"auto\" is the host's name."
+    "Name in lists, logs and metrics. \"auto\" is the host name. Flag: `--name`."
     member.data_dir: "a directory, or \"auto\"";
-    "Where identity, remembered peers and models are kept. One per member; only its owner may read it.
-\"auto\" is /var/lib/lineside for root and ~/.local/share/lineside for everyone else."
+    "Directory for identity and state, one per member, readable only by its owner. \"auto\" is
+/var/lib/lineside for root and ~/.local/share/lineside for other users. Flag: `--data-dir`. See
+docs/reference/data-directory.md."
     member.listen: "an IP address with an optional port, for example \"0.0.0.0:7443\"" via read_member_address;
-    "Where this member listens for the others (UDP). The only port that members need between them."
+    "UDP address for traffic between members, which need no other port. Flag: `--listen`."
     member.advertise: "an IP address that others can reach, with an optional port, or \"auto\""
         via |raw| read_or_auto(raw, read_member_address),
         if |advertise: &Option<SocketAddr>| advertise.is_none_or(|address| !address.ip().is_unspecified() && address.port() != 0);
-    "The address that the others are told. Set it where \"auto\", the address of the first usable
-network interface, is not the one they reach: several networks, containers, port forwarding."
+    "Address that other members connect to. \"auto\" is the first usable interface, which can be wrong with
+several networks, containers or port forwarding. Flag: `--advertise`."
     member.seeds: "a list of IP addresses with optional ports, for example [\"192.168.1.20:7443\"]"
         via |raw| read_list(raw, read_member_address),
         if |seeds: &Vec<SocketAddr>| seeds.iter().all(|seed| !seed.ip().is_unspecified() && seed.port() != 0);
-    "Members to ask first, where mDNS does not reach. One that answers is enough; the rest is learned."
+    "Members to contact where mDNS does not reach. One that responds is enough. Flag: `--seed`."
     member.mdns: "true or false";
-    "Whether to find members on the local network by mDNS. A hint only: certificates decide."
+    "Discover members by mDNS. Flag: `--no-mdns`."
     member.preset: "\"lan\" or \"fast\"";
-    "How soon a silent member is given up: \"lan\" bears busy machines and wireless links, \"fast\"
-notices a dead machine sooner and costs a false alarm now and then on a loaded one."
+    "Failure detection timing. \"lan\" tolerates busy machines and wireless links. \"fast\" detects failures
+sooner, with occasional false alarms under load. See
+docs/operations/networking.md#failure-detection."
     member.probe_interval: "a time from 100ms to 1m, for example \"1s\", or \"auto\"",
         if |time: &Option<Duration>| time.is_none_or(|time| PROBES.contains(&time));
-    "The heartbeat's interval: how often each member asks another one whether it is there. \"auto\" is the
-preset's: 1s with \"lan\", 500ms with \"fast\". Shorter notices sooner and costs packets."
+    "Time between probes (heartbeats). \"auto\" is 1s with the preset \"lan\" and 500ms with \"fast\"."
     member.probe_timeout: "a time from 20ms to 30s, for example \"500ms\", or \"auto\"",
         if |time: &Option<Duration>| time.is_none_or(|time| PROBE_TIMEOUTS.contains(&time));
-    "The heartbeat's timeout: how long the answer may take before three others are asked to ask, too. At
-most half of the interval. \"auto\" is the preset's: 500ms with \"lan\", 150ms with \"fast\"."
+    "Probe timeout, at most half the interval. After it, three other members also probe. \"auto\" is 500ms
+with the preset \"lan\" and 150ms with \"fast\"."
     member.probe_retries: "a whole number from 1 to 60, or \"auto\"",
         if |retries: &Option<std::num::NonZeroU8>| retries.is_none_or(|n| n.get() <= 60);
-    "The heartbeat's retries: for so many intervals a member that did not answer is only suspected and
-can object. \"auto\" is the preset's: 4 with \"lan\", 5 with \"fast\"."
+    "Intervals before a suspect is declared down. \"auto\" is 4 with the preset \"lan\" and 5 with \"fast\"."
     member.drain_within: live "a time from 1s to 1h, for example \"30s\"", if |time| POLLS.contains(time);
-    "How long a member that is told to end, by SIGTERM or `lineside drain`, finishes what runs. What
-takes longer is cut off; a supervisor must wait longer than this before it kills."
+    "Time to finish requests at shutdown. A supervisor must wait longer than this before it kills the
+process."
     member.labels: "a list of at most 32 labels, for example [\"line=4\", \"gpu=yes\"]",
         if |labels: &Vec<String>| labels.len() <= LABELS_MAX && labels.iter().all(|label| is_label(label));
-    "What this machine is, so that a model can say which machines have it (place in its settings)."
+    "Labels for model placement and pushed settings."
     node.models: "a directory, or \"auto\"";
-    "The model repository: <models>/<name>/<version>/model.onnx or <models>/<name>.onnx.
-\"auto\" is the folder models in the data directory."
+    "The model repository, with `NAME/VERSION/model.onnx` or `NAME.onnx`. \"auto\" is `models` in the data
+directory. Flag: `--models`."
     node.sessions: "a whole number from 1 to 256, or \"auto\"", if |sessions| sessions.is_none_or(|n| n.get() <= 256);
-    "Calls of one model that run at once, each on its own thread. \"auto\" is one per core. More than
-cores makes every call slower; each session holds its own copy of the model's working memory."
+    "Concurrent runs per model. \"auto\" is one per core. Each session has its own working memory."
     node.queue_max: "a whole number from 1 to 65536", if |queue| queue.get() <= 65_536;
-    "Calls that may wait on this node. Beyond, it answers \"busy\" at once and the call moves on.
-A longer queue turns refusals into waiting, and holds the waiting calls' tensors in memory."
+    "Maximum queued requests. Further ones are rejected as busy and go to another node. A longer queue
+adds latency and holds more tensors in memory."
     node.weight: "a whole number from 1 to 1000", if |weight| weight.get() <= 1_000;
-    "Its share of the work, in percent of what it would get by what it can do: 50 halves it, for a
-machine that has other things to do."
+    "Share of the work in percent, relative to the node's speed."
     node.adaptive: "true or false";
-    "Whether the number of calls that this node takes at once follows from the waiting times that it
-measures, between its sessions and queue_max. Without it, queue_max alone decides."
+    "Adapt the queue length to measured waiting times. See docs/operations/overload.md#node-queues."
     node.onnxruntime: "the path of an ONNX Runtime library, or \"auto\"";
-    "The ONNX Runtime library. \"auto\" looks for it; `lineside runtime show` tells where."
+    "Path of the ONNX Runtime library. \"auto\" searches for it. Flag: `--onnxruntime`. See
+docs/operations/onnx-runtime.md#search-order."
     node.control: "\"watch\", \"poll\" or \"explicit\"";
-    "How the repository is looked after: \"watch\" has the system tell of changes and loads them, \"poll\"
-looks again and again (for NFS, which tells nothing), \"explicit\" loads and unloads on command only."
+    "When changes load: \"watch\" on file system events, \"poll\" at intervals (for NFS), \"explicit\" only on
+request. See docs/guides/model-loading.md."
     node.settle: "a time from 10ms to 30s, for example \"1s\"", if |time| SETTLES.contains(time);
-    "With \"watch\": how long nothing may change before a change is loaded. A file that is being copied
-changes all the time; copy and rename it, and less is enough."
+    "With \"watch\", how long files must be unchanged before they load."
     node.poll_interval: "a time from 1s to 1h, for example \"10s\"", if |time| POLLS.contains(time);
-    "With \"poll\": how often to look. A change is loaded when a second look, a second later, finds no
-other."
+    "With \"poll\", the interval. A change loads if it is stable a second later."
     node.load: "a list of at most 64 models, for example [\"add\"], or \"auto\"",
         if |models: &Option<Vec<String>>| models.as_ref().is_none_or(|models| is_models(models));
-    "With \"explicit\": the models that are loaded at the start. \"auto\" is all that the repository holds."
+    "With \"explicit\", the models to load at startup. \"auto\" is all of them."
     node.on_demand: "true or false";
-    "Whether models are loaded at the first request for them, which waits for that, and not before."
-    node.memory_max: "0B or a size from 1MiB, for example \"4GiB\"; 0B does not limit",
+    "Load each model on its first request."
+    node.memory_max: "0B or a size from 1MiB, for example \"4GiB\"; 0B is unlimited",
         if |size: &Size| size.0 == 0 || size.0 >= MEMORY_MIN;
-    "With on_demand: memory that loaded models may take. Beyond, those without calls that were not asked
-for the longest are unloaded; they come back at their next request."
+    "With `on_demand`, the memory budget for models. Beyond it, the least recently used idle ones are
+unloaded."
     node.trial: "true or false";
-    "Whether a model is first loaded and run in a process of its own, so that one that crashes, takes all
-memory or never ends takes nothing else with it. Without it, what is wrong with a model hits the
-node."
+    "Run each new model in a separate process first, so that a broken one cannot crash the node. See
+docs/internals/model-validation.md#validation-run."
     node.trial_time_max: "a time from 1s to 1h, for example \"2m\"", if |time| POLLS.contains(time);
-    "Longest time of such a trial: loading, warm-up and measurement."
+    "Timeout of a validation run: loading, warm-up and measurement."
     node.trial_memory_max: "a size from 256MiB, for example \"8GiB\", or \"auto\"",
         if |size: &Option<Size>| size.is_none_or(|size| size.0 >= TRIAL_MEMORY_MIN);
-    "Most memory of such a trial, without what it reads of mapped files. \"auto\" is three quarters of the
-machine's."
+    "Memory limit of a validation run, without mapped files. \"auto\" is three quarters of the machine's."
     node.model_cache: "a directory, \"none\" or \"auto\"";
-    "Where the findings of trials, optimised models, graphs of GGUF files and compiled engines are kept,
-by the models' hashes. \"auto\" is the folder cache/models in the data directory. With \"none\" each
-start tries all models anew."
+    "Directory for validation results, optimised models, converted GGUF files and compiled engines.
+\"auto\" is `cache/models` in the data directory. With \"none\", every start validates all models again."
     node.share: "true, false or \"auto\"";
-    "Whether this node copies the models that the other nodes have, and gives them its own. \"auto\" does so
-with a data directory that was made by a release that can, and not after an upgrade of an older one."
-    node.share_rate: "0B or a size from 512KiB, for example \"50MiB\"; 0B does not limit",
+    "Take part in model distribution. \"auto\" is true unless the data directory predates the feature. See
+docs/guides/model-distribution.md."
+    node.share_rate: "0B or a size from 512KiB, for example \"50MiB\"; 0B is unlimited",
         if |size: &Size| size.0 == 0 || size.0 >= SHARE_RATE_MIN;
-    "Bytes that these copies may take of the network in a second, each way. While the node has calls they
-take less, down to an eighth of it."
+    "Model transfer rate per second in each direction. It drops to as little as an eighth while the node
+serves requests."
     node.old_versions: "a whole number from 0 to 1000", if |versions| *versions <= 1_000;
-    "Copied versions of each model that this node keeps though no machine serves them any more: the
-newest, to go back to. Older ones are deleted. What people put or pushed to this node stays."
+    "Replicas of retired versions to keep per model, for rollbacks. Versions that were pushed or copied
+to this node by hand always stay."
     node.signed_only: "true or false";
-    "Whether this node serves only models that the authority has signed: see `lineside models sign`."
+    "Serve only signed models. See docs/guides/model-distribution.md#signed-models."
     gateway.http: "an IP address with a port, for example \"0.0.0.0:8080\"";
-    "Where HTTP is served (TCP). Use \"127.0.0.1:8080\" to serve this machine only."
+    "TCP address for HTTP and gRPC. Use \"127.0.0.1:8080\" for local clients only. Flag: `--http`."
     gateway.grpc: "an IP address with a port, for example \"0.0.0.0:8001\", or \"none\"" as OrNone;
-    "A further port where only gRPC is served (TCP): Triton's clients expect it on 8001. gRPC is served
-on the port of HTTP in any case."
+    "An additional TCP address for gRPC only. Triton's clients expect port 8001."
     gateway.tls: "\"off\", \"cluster\" or \"files\"";
-    "Whether HTTPS is served, on the same ports as plain HTTP, and with which certificate: \"cluster\" has
-the cluster's authority issue and renew one, which clients check with the output of `lineside certs
-ca`; \"files\" takes the two files below."
+    "Source of the HTTPS certificate: the cluster's CA, or `tls_certificate` and `tls_key`. HTTPS uses
+the same ports as HTTP. See docs/operations/https.md."
     gateway.tls_certificate: live "the path of a file with certificates (PEM), or \"none\"" as OrNone;
-    "The certificate for HTTPS, and behind it those that lead to its authority. Read again when it
-changes: a new pair of files is in force within seconds, a broken one is told and not taken."
+    "With \"files\", the certificate chain. A changed pair of files is in use within seconds, unless it is
+invalid."
     gateway.tls_key: live "the path of a file with a private key (PEM), or \"none\"" as OrNone;
-    "The key of that certificate."
+    "With \"files\", the private key."
     gateway.tls_only: "true or false";
-    "Whether plain HTTP is refused: then nobody sends a key or a picture that others can read."
+    "Reject plain HTTP."
     gateway.tls_names: live "a list of 1 to 16 private IP addresses and names below .local, .lan, .home.arpa, .home, .corp or .intranet, or \"auto\"",
         if |names: &Option<Vec<String>>| names.as_ref().is_none_or(|names| is_web_names(names));
-    "What the cluster's certificate for HTTPS is good for: the names and addresses that clients dial.
-\"auto\" is the host's name under .local, localhost, the address that the others are told, and
-loopback. The authority speaks for no public name."
+    "With \"cluster\", the names and addresses in the certificate. \"auto\" is `HOST.local`, localhost,
+loopback and the advertised address."
     gateway.trusted_proxies: live "a list of at most 64 IP addresses and networks, for example [\"10.0.0.7\", \"10.1.0.0/16\"]",
         if |proxies: &Vec<Network>| proxies.len() <= PROXIES_MAX;
-    "Proxies whose X-Forwarded-For is believed. Only with it do limits count the clients behind a proxy
-one by one; whoever is listed here can pass itself off as any address."
+    "Proxies whose `X-Forwarded-For` is trusted. They can claim any client address."
     gateway.allowed_origins: live "a list of at most 64 host names and addresses, for example [\"panel.example.com\"]",
         if |origins: &Vec<String>| is_origins(origins);
-    "Hosts whose web pages may ask this gateway to work, beside pages of the gateway itself at an
-address, a local name or with HTTPS. Only browsers are asked. Without it, no page that somebody here
-has open can use the line; see docs/operations/https.md."
+    "Additional hosts whose web pages may send requests. See docs/operations/https.md#browsers."
     gateway.compression: live "true or false";
-    "Whether answers are compressed for clients that offer to take them so. Costs CPU; tensors hardly
-get smaller."
+    "Compress responses if the client accepts it. Costs CPU, and tensors shrink little."
     gateway.keys: live "\"optional\" or \"required\"";
-    "Whether clients need an API key or a client certificate of the cluster over HTTP and gRPC. With
-\"required\", only health, metrics, /docs and /openapi.json are for everybody."
+    "Whether clients need an API key or a certificate. Health checks, metrics, `/docs` and
+`/openapi.json` never do. See docs/operations/api-keys.md#require-keys."
     gateway.model_control: live "\"keys\", \"open\" or \"off\"";
-    "Who may load and unload models and change the log over HTTP and gRPC: holders of a key with that
-method and admins, whoever is let in, or nobody."
+    "Who can change models and the log level: admins and keys with that method, every admitted client, or
+nobody."
     gateway.recent: live "a whole number from 0 to 1000", if |n| *n <= 1_000;
-    "Pictures that are kept in memory with their verdicts, the latest ones, 64 MiB at most. Holders of an
-API key that names requests.get see them on the page of this gateway."
+    "Recent images to keep for the web UI, within 64 MiB. Viewing them needs a key with `requests.get`."
     gateway.traces: live "the address of a collector without a password, for example \"http://127.0.0.1:4318\", or \"none\""
         as OrNone, if is_http_url;
-    "Where traces go: a collector that takes OTLP over HTTP. Each request that is traced is told hop by
-hop; see docs/operations/monitoring.md."
+    "URL of an OTLP/HTTP collector. See docs/operations/monitoring.md#traces."
     gateway.traces_headers_file: live "the path of a file, or \"none\"" as OrNone;
-    "File with further headers for the collector, such as its API key: one \"Name: value\" on each line."
+    "File with further headers for the collector, one `Name: value` on each line."
     gateway.traces_ca: live "the path of a file, or \"auto\"";
     "CA file (PEM) for a collector with HTTPS. \"auto\" uses the system's CAs."
     gateway.traces_proxy: live "the URL of a proxy without a password, for example \"http://proxy.lan:3128\", or \"none\""
         as OrNone, if is_http_url;
-    "HTTP proxy for the collector. HTTP_PROXY and HTTPS_PROXY are ignored."
+    "HTTP proxy for the collector. `HTTP_PROXY` and `HTTPS_PROXY` are ignored."
     gateway.shards: "a whole number from 1 to 64, or \"auto\"", if |shards| shards.is_none_or(|n| n.get() <= 64);
-    "Threads that serve HTTP, each with its own connections to the nodes. \"auto\" is one per core for
-`lineside gateway` and 1 for `lineside up`, whose cores belong to the models."
+    "HTTP threads, each with its own connections to nodes. \"auto\" is one per core for `lineside gateway`
+and 1 for `lineside up`. Flag: `--shards`."
     gateway.body_bytes_max: "a size from 1KiB to 1GiB, for example \"64MiB\"" as InBytes, if |bytes| BODY_BYTES.contains(bytes);
-    "Largest request body. The worst case in memory is this times in_flight_max."
+    "Largest request body. All bodies together use at most 1 GiB."
     gateway.deadline: live "a time from 1ms to 1h, for example \"10s\"", if |time| DEADLINES.contains(time);
-    "Time for a request that does not say how long it may take, from its first byte to the answer's
-last, waiting and failover included. Keep it above the slowest model's p99."
+    "Default request timeout, including queueing and failover. Keep it above the slowest model's p99."
     gateway.deadline_max: live "a time from 1ms to 1h, for example \"60s\"", if |time| DEADLINES.contains(time);
-    "Longest time that a request may ask for."
+    "Longest timeout that a client can request."
     gateway.in_flight_max: "a whole number from 1 to 65536", if |n| REQUESTS.contains(n);
-    "Requests that are served at one time. Beyond, the answer is 503 at once."
+    "Concurrent requests. Further ones get 503."
     gateway.connections_max: "a whole number from 1 to 65536", if |n| REQUESTS.contains(n);
-    "Connections of HTTP clients at one time; each costs up to about 100 KiB and a file of the process.
-Beyond, a new one is turned away at once."
+    "Client connections. Each needs a file descriptor and up to 100 KiB."
     gateway.connections_per_address_max: "a whole number from 1 to 65536", if |n| REQUESTS.contains(n);
-    "Connections from one address, so that no machine takes the places of all others. Behind a proxy all
-clients have one address: raise it there."
+    "Connections per address. Raise it behind a proxy."
     gateway.keep_alive: "a time from 1s to 1h, for example \"60s\"", if |time| KEEP_ALIVES.contains(time);
-    "How long a connection is kept between two requests. A proxy must keep its own for less, or it loses
-a request now and then."
-    gateway.rate_per_second: live "a whole number from 0 to 1000000; 0 does not limit", if |rate| *rate <= 1_000_000;
-    "Requests per second that one client (its key, else its address) may send. Beyond, the answer is
-429 with the time to wait. 0 does not limit. Keys that are not the cluster's are not checked: 16 of
-one address have a rate of their own, further ones share that of the address."
+    "Idle connection timeout. A proxy's own must be shorter."
+    gateway.rate_per_second: live "a whole number from 0 to 1000000; 0 is unlimited", if |rate| *rate <= 1_000_000;
+    "Requests per second per client, identified by key or else by address. Further ones get 429. See
+docs/operations/overload.md#rate-limits."
     gateway.burst: live "a whole number from 1 to 1000000", if |burst| (1..=1_000_000).contains(burst);
-    "Requests that one client may send at once before its rate counts."
-    gateway.bytes_per_second: live "0B or a size from 1KiB to 2GiB, for example \"20MiB\"; 0B does not limit" as InBytes,
+    "Burst size per client."
+    gateway.bytes_per_second: live "0B or a size from 1KiB to 2GiB, for example \"20MiB\"; 0B is unlimited" as InBytes,
         if |bytes| *bytes == 0 || BYTES_PER_SECOND.contains(bytes);
-    "Bytes of request bodies per second that one client may send. A longer one is let through when
-nothing was sent for a while, and paid off afterwards."
-    gateway.model_rate_per_second: live "a whole number from 0 to 1000000; 0 does not limit", if |rate| *rate <= 1_000_000;
-    "Inferences per second of one model, of all clients of this gateway together."
+    "Body bytes per second per client."
+    gateway.model_rate_per_second: live "a whole number from 0 to 1000000; 0 is unlimited", if |rate| *rate <= 1_000_000;
+    "Inferences per second per model, for all clients of this gateway together."
     gateway.x_ratelimit: live "true or false";
-    "Whether answers carry X-RateLimit-Limit, -Remaining and -Reset beside RateLimit, for clients that
-know the older names."
+    "Also send `X-RateLimit-Limit`, `-Remaining` and `-Reset`."
     gateway.shared_memory: live "true or false";
-    "Whether programs on this machine may leave tensors in memory that they share with the gateway, as
-Triton's clients can. Whoever may use models then reaches the shared memory (/dev/shm) that this
-process may open."
+    "Allow shared memory. Local clients can then reach everything in `/dev/shm` that this process can
+open. See docs/reference/http-api.md#shared-memory."
     gateway.attempts_max: live "a whole number from 1 to 16", if |attempts| attempts.get() <= 16;
-    "Nodes tried for one request, the first included; 1 turns failover off. All tries share one deadline."
+    "Attempts per request. 1 disables failover."
     gateway.balancing: live "\"least_load\", \"round_robin\", \"weighted_round_robin\", \"power_of_two\" or \"rendezvous\"";
-    "Which node gets a request: the one that will be done first, one after the other, the same with
-faster ones more often, the better one of two that are drawn, or always the same one for a key,
-which is the header X-Lineside-Affinity, or the client without it."
-    gateway.stall_after: live "0s or a time from 50ms to 10s, for example \"250ms\"; 0s waits until the connection is given up",
+    "The load balancing policy. See docs/operations/load-balancing.md#policies."
+    gateway.stall_after: live "0s or a time from 50ms to 10s, for example \"250ms\"; 0s waits for the connection to fail",
         if |time: &Duration| time.is_zero() || STALLS.contains(time);
-    "How long a node that has requests may send no packet at all before they are tried on another one.
-Shorter costs requests that are run twice where packets get lost."
+    "Silence from a node before a second attempt starts. Shorter values duplicate more requests on lossy
+networks."
     gateway.hedge: live "a list of at most 64 models, for example [\"add\"]",
         if |models: &Vec<String>| is_models(models);
-    "Models whose slowest twentieth of requests is sent to a second node, too; the first answer counts,
-and the other request is taken back. At most one request in twenty is sent twice. Not for sequences."
+    "Models whose slowest requests, at most 5 %, also go to a second node. The slower attempt is
+cancelled. Sequences are never hedged."
     gateway.eject_failures: live "a whole number from 1 to 100", if |n| n.get() <= 100;
-    "Failed requests in a row after which a node that still answers others gets none for a while. One
-that cannot be reached gets none at once."
-    gateway.eject_success_percent: live "a whole number from 0 to 99; 0 never does", if |percent| *percent <= 99;
-    "The same for a node that answers a smaller share of its requests well, in percent of the last 10 s
-and of at least 20, while others do better."
-    gateway.eject_latency_times: live "0 or a whole number from 2 to 100; 0 never does", if |times| *times == 0 || (2..=100).contains(times);
-    "The same for a node that takes so many times as long as most others for the same model."
+    "Consecutive failures before a node is ejected. See docs/operations/load-balancing.md#ejection."
+    gateway.eject_success_percent: live "a whole number from 0 to 99; 0 disables it", if |percent| *percent <= 99;
+    "Success rate below which a node is ejected while others do better, over 10 s and at least 20
+requests."
+    gateway.eject_latency_times: live "0 or a whole number from 2 to 100; 0 disables it", if |times| *times == 0 || (2..=100).contains(times);
+    "Latency, as a multiple of the other nodes', above which a node is ejected."
     gateway.eject_time: live "a time from 100ms to 1h, for example \"2s\"", if |time| EJECTS.contains(time);
-    "For how long a node gets no requests at first; it doubles each time that the one request which then
-tries it fails. Never the last node that has a model."
+    "First ejection time. It doubles after each failed probe request."
     gateway.eject_time_max: live "a time from 100ms to 1h, for example \"60s\"", if |time| EJECTS.contains(time);
-    "The longest of these times."
+    "Longest ejection time."
     gateway.slow_start: live "a time from 0s to 10m, for example \"10s\"", if |time| *time <= Duration::from_secs(600);
-    "For how long a node that is new, or back, gets less than its share, from a tenth up to all of it."
+    "Ramp-up time for a new or returning node."
     jobs.enabled: "true or false";
-    "Whether this gateway takes requests for later (`Prefer: respond-async`), and keeps them in the
-folder jobs of the data directory. Without it, such a request is answered at once."
+    "Accept jobs. If false, `Prefer: respond-async` is ignored. See docs/guides/jobs.md."
     jobs.count_max: "a whole number from 1 to 100000000", if |count| (1..=100_000_000).contains(count);
-    "Jobs that are kept, whatever their state. Beyond, the answer is 503, and what is asked for at once is
-served as ever."
+    "Stored jobs in any state."
     jobs.bytes_max: "a size from 1MiB, for example \"10GiB\"" as InBytes, if |bytes| *bytes >= MEMORY_MIN;
-    "Bytes of what jobs send and get."
-    jobs.disk_free_percent: "a whole number from 0 to 90; 0 takes all there is", if |percent| *percent <= 90;
-    "The part of the disk that jobs leave free."
+    "Total size of stored requests and results."
+    jobs.disk_free_percent: "a whole number from 0 to 90; 0 allows a full disk", if |percent| *percent <= 90;
+    "Share of the disk to leave free."
     jobs.keep_results: "a time from 10s to 8760h, for example \"24h\"", if |time| LIFETIMES.contains(time);
-    "How long the result of a job can be fetched."
+    "Retention of results."
     jobs.keep_failures: "a time from 10s to 8760h, for example \"720h\"", if |time| LIFETIMES.contains(time);
-    "How long a job is kept that failed, for somebody to look at it and run it again."
+    "Retention of failed jobs."
     jobs.run_max: live "a time from 1s to 24h, for example \"1h\"",
         if |time| (Duration::from_secs(1)..=Duration::from_secs(86_400)).contains(time);
-    "How long one run of a job may take."
+    "Timeout of one attempt."
     jobs.webhook_hosts: live "a list of at most 64 host names and addresses, for example [\"mes.lan\"]",
         if |hosts: &Vec<String>| is_origins(hosts);
-    "Hosts that may be told of jobs: whoever hands one in names an address, and this gateway calls it.
-Without it, nobody is called. A host with a port (\"mes.lan:8080\") means that port only."
+    "Hosts allowed as webhook targets. \"mes.lan:8080\" allows only that port. See docs/guides/webhooks.md."
     jobs.webhook_key: "the path of a file, or \"auto\"";
-    "The file with what webhooks are signed by. \"auto\" makes one beside the jobs; give several gateways the
-same, so that receivers need to know one secret only."
+    "File with the webhook signing key, which several gateways can share. \"auto\" generates one beside the
+jobs."
     jobs.webhook_ca: live "the path of a file, or \"auto\"";
-    "The file with the authorities (PEM) that webhooks with HTTPS trust. \"auto\" is the list of the system."
+    "CA file (PEM) for HTTPS webhooks. \"auto\" uses the system's CAs."
     jobs.webhook_proxy: live "the URL of a proxy without a password, for example \"http://proxy.lan:3128\", or \"none\""
         as OrNone, if is_http_url;
-    "HTTP proxy for webhooks. HTTP_PROXY and HTTPS_PROXY are ignored."
+    "HTTP proxy for webhooks. `HTTP_PROXY` and `HTTPS_PROXY` are ignored."
     jobs.engine: live "a list of one, three or five names of members, for example [\"press\", \"weld\", \"paint\"]",
         if |members: &Vec<String>| members.iter().all(|name| is_name(name));
-    "Members that run servers which keep copies of jobs: with three, jobs survive the loss of their
-machine. Set it with `lineside jobs engine add`, which gives all members the same."
+    "Members that replicate jobs. Set it with `lineside jobs engine add`. See
+docs/guides/job-replication.md."
     jobs.engine_secret: live "64 hexadecimal digits, or \"none\"" as OrNone;
-    "What lets members into these servers. `lineside jobs engine add` makes one."
+    "Secret for the replication servers. `lineside jobs engine add` generates it, and `config show` hides
+it."
     jobs.nats: "a list of one or of 3 to 9 addresses without a password, for example [\"nats://nats-1.lan:4222\"]",
         if |servers: &Vec<String>| servers.len() <= SERVERS_MAX;
-    "The same with NATS servers of the plant (2.12 or newer, with JetStream), in the place of jobs.engine.
-Give all gateways the same. tls:// encrypts; tls://line-4@nats-1.lan names a user."
+    "URLs of your own NATS servers (2.12 or newer, with JetStream), instead of `jobs.engine`. Use the
+same on all gateways. `tls://` encrypts, and `tls://line-4@nats-1.lan` names a user."
     jobs.nats_password_file: "the path of a file, or \"none\"" as OrNone;
-    "The file with the password of that user, read at each connection."
+    "File with the NATS user's password, read on each connection."
     jobs.nats_ca: "the path of a file, or \"auto\"";
-    "The file with the authorities (PEM) that connections with tls:// trust. \"auto\" is the list of the
-system."
+    "CA file (PEM) for `tls://` URLs. \"auto\" uses the system's CAs."
     jobs.nats_required: "true or false";
-    "Whether a job is refused with 503 while no copy can be kept. With false, it is taken and on this
-machine's disk alone until the servers are back."
+    "Reject jobs with 503 while they cannot be replicated."
     jobs.takeover_after: "a time from 10s to 24h, for example \"1m\"", if |time| TAKEOVERS.contains(time);
-    "How long a gateway gives no sign of life before others run the jobs that it has copied."
+    "Silence before other gateways take over a gateway's jobs."
     certs.member_lifetime: "a time from 10s to 8760h, for example \"336h\"", if |time| LIFETIMES.contains(time);
-    "How long certificates of nodes and gateways live that this machine issues, where it has the
-authority's key. They renew by themselves before half of it is over, so the key may be off for
-about half of it; longer, and a stolen one is good for longer."
+    "Lifetime of node and gateway certificates. The CA host can be off for about half of it. A stolen
+certificate stays valid for all of it."
     certs.client_lifetime: "a time from 10s to 8760h, for example \"720h\"", if |time| LIFETIMES.contains(time);
-    "How long certificates of clients live that this machine issues. A program renews its own while it
-runs."
-    certs.renew_expired_within: "a time from 0s to 87600h, for example \"8760h\"; 0s never does", if |time| *time <= RENEW_EXPIRED_MAX;
-    "How long after its end a certificate can still be renewed by whoever has its key, so that machines
-come back by themselves that were off. Whoever takes a disk can do that too, until it is revoked."
+    "Lifetime of client certificates."
+    certs.renew_expired_within: "a time from 0s to 87600h, for example \"8760h\"; 0s disables it", if |time| *time <= RENEW_EXPIRED_MAX;
+    "How long an expired certificate can be renewed, also by whoever steals its key. See
+docs/operations/certificates.md#machines-that-were-off."
     certs.passphrase_file: "the path of a file that only its owner can read, or \"none\"";
-    "The file with the passphrase of the authority's key, where one was set with `lineside certs
-passphrase`. With \"none\", a member cannot use such a key and commands ask for the passphrase."
+    "File with the CA key's passphrase. Without it, a member cannot use an encrypted key, and commands
+prompt for it. Flag: `--passphrase-file`."
     log.format: "\"auto\", \"human\" or \"json\"";
-    "How log lines look. \"auto\" is human on a terminal and one JSON object per line otherwise."
+    "\"auto\" is human-readable on a terminal, and one JSON object per line otherwise."
     log.level: live "error, warn, info, debug or trace, or directives such as \"info,lineside_mesh=debug\"",
         if |level| is_level(level);
-    "Which lines are written to stderr."
+    "Which log lines are written to stderr."
 }
 
 pub(super) fn is_name(name: &str) -> bool {

@@ -1,11 +1,11 @@
-//! Stories of settings: where they come from, what is refused, and that the documents agree with the code.
+//! Stories of settings: where they come from, what is refused, and that the samples load.
 
 use std::{path::Path, time::Duration};
 
 use lineside_brokers::Finished;
 use lineside_disk::text::variants;
 
-use super::{error::Mistake, keys::KEYS, load::*, show::*, *};
+use super::{error::Mistake, load::*, show::*, *};
 
 fn from_text(text: &str) -> Result<LoadedConfig, InvalidConfig> {
     load_file(Path::new("line.toml"), text.as_bytes())
@@ -240,13 +240,8 @@ fn a_file_that_is_not_there_is_named() {
 }
 
 #[test]
-fn the_sample_file_is_what_the_code_would_write_and_loads_as_the_defaults() {
+fn the_sample_file_loads_as_the_defaults() {
     let sample = in_repository("deploy/config/lineside.toml");
-    assert_eq!(
-        sample,
-        show::sample(),
-        "write it anew: lineside config show --default > deploy/config/lineside.toml"
-    );
     assert_eq!(from_text(&sample).unwrap().config, Config::default());
 }
 
@@ -267,25 +262,6 @@ fn every_other_sample_loads() {
         samples += 1;
     }
     assert!(samples >= 2, "the full sample and at least one for a gateway");
-}
-
-#[test]
-fn the_documentation_has_every_key_with_its_default_and_no_other() {
-    let document = in_repository("docs/reference/settings.md");
-    let row = |line: &str| {
-        let (key, rest) = line.strip_prefix("- `")?.split_once("` = `")?;
-        let (default, _) = rest.split_once("`: ")?;
-        Some((key.to_owned(), default.to_owned()))
-    };
-    let documented: Vec<_> = document.lines().filter_map(row).collect();
-    let mut real: Vec<_> =
-        KEYS.iter().map(|key| (key.path(), (key.get)(&Config::default()).to_string())).collect();
-    let of_brokers = brokers::KEYS
-        .iter()
-        .map(|key| (format!("brokers.{}", key.name), (key.get)(&BrokerConfig::default()).to_string()));
-    let certs = real.iter().position(|(key, _)| key.starts_with("certs.")).unwrap();
-    real.splice(certs..certs, of_brokers);
-    assert_eq!(documented, real);
 }
 
 #[test]

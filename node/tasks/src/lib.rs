@@ -18,7 +18,7 @@
 //!
 //! - a variant of [`Task`] with the names of its tensors, and its place in the model summaries of `lineside-discovery`;
 //! - a route of the gateway that encodes its requests;
-//! - its keys in `docs/reference/model-toml.md` and `deploy/config/model.toml`, which tests compare with the code.
+//! - a section in `docs/reference/model-toml.md`, with a block for the generated keys.
 //!
 //! Limits: an image has at most 50 megapixels, a request to embed at most 2048 texts; each module names its other limits.
 //!

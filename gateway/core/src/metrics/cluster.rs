@@ -48,14 +48,13 @@ impl Snapshot {
     /// Writes what the nodes say of their load.
     fn loads(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let load = |row: &MemberRow| row.member.as_ref().map(|member| member.load).unwrap_or_default();
-        let running = ("lineside_node_running", "Calls that the node runs, as it says", MetricType::Gauge);
+        let running = ("lineside_node_running", "Running calls on the node", MetricType::Gauge);
         self.nodes(encoder, running, |row| load(row).running.into())?;
-        let waiting = ("lineside_node_waiting", "Calls that wait on the node, as it says", MetricType::Gauge);
+        let waiting = ("lineside_node_waiting", "Queued calls on the node", MetricType::Gauge);
         self.nodes(encoder, waiting, |row| load(row).queued.into())?;
-        let help =
-            "Calls that the node takes at once, as it says, those that wait included; 0: it does not say";
+        let help = "The node's current concurrency limit, including its queue, or 0 if unknown";
         self.nodes(encoder, ("lineside_node_limit", help, MetricType::Gauge), |row| load(row).limit.into())?;
-        let help = "Mean time of one call on one slot of the node, as it says; 0: it does not know yet";
+        let help = "Mean time per call in a session, or 0 if unknown";
         let name = "lineside_node_call_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for row in self.members.iter().filter(|row| row.role == Some(Role::Node)) {
@@ -69,7 +68,7 @@ impl Snapshot {
 
     /// Writes how often each node was given no calls for a while, by reason.
     fn ejections(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "How often this gateway ejected the node, by reason";
+        let help = "Ejections of the node by this gateway";
         let mut family = encoder.encode_descriptor("lineside_ejections", help, None, MetricType::Counter)?;
         for row in self.members.iter().filter(|row| row.role == Some(Role::Node)) {
             let id = row.node.to_string();
@@ -85,7 +84,7 @@ impl Snapshot {
 
     /// Writes what does not work on which member. All that is known is there also while it works, so that an alert ends.
     fn problems(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "Whether the member says that this does not work on it and needs a person";
+        let help = "1 during a problem with authority, models, copies, brokers or jobs (replication)";
         let mut family =
             encoder.encode_descriptor("lineside_member_problem", help, None, MetricType::Gauge)?;
         for row in &self.members {
@@ -104,7 +103,7 @@ impl Snapshot {
 
     /// Writes how far the clocks of the members are ahead, where that was measured.
     fn clocks(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "How far the member's clock was ahead of ours when it was last met";
+        let help = "The member's clock offset at the last connection";
         let mut family =
             encoder.encode_descriptor("lineside_clock_ahead_seconds", help, None, MetricType::Gauge)?;
         for row in &self.members {
@@ -121,26 +120,29 @@ impl Snapshot {
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let gauge = |value: usize| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
-        let help = "Members that were ever seen, by state";
+        let help = "Members by state";
         let mut family = encoder.encode_descriptor("lineside_members", help, None, MetricType::Gauge)?;
         for state in STATES {
             let count = self.members.iter().filter(|member| member.state == state).count();
             gauge(count).encode(family.encode_family(&[("state", state)])?)?;
         }
-        let help = "Model versions that a node serves";
+        let help = "Model versions being served";
         let metric = encoder.encode_descriptor("lineside_models_ready", help, None, MetricType::Gauge)?;
         gauge(self.models_ready).encode(metric)?;
 
-        let up =
-            ("lineside_node_up", "Whether the node takes part: alive, or only suspected", MetricType::Gauge);
+        let up = (
+            "lineside_node_up",
+            "1 while the node is alive or suspect, 0 when it is down",
+            MetricType::Gauge,
+        );
         self.nodes(&mut encoder, up, |row| u64::from(row.state.parse().is_ok_and(Standing::is_present)))?;
         let in_flight =
-            ("lineside_node_in_flight", "Calls of this gateway that the node has now", MetricType::Gauge);
+            ("lineside_node_in_flight", "This gateway's calls in progress on the node", MetricType::Gauge);
         self.nodes(&mut encoder, in_flight, |row| row.in_flight.into())?;
-        let calls = ("lineside_node_calls", "Calls of this gateway to the node", MetricType::Counter);
+        let calls = ("lineside_node_calls", "This gateway's calls to the node", MetricType::Counter);
         self.nodes(&mut encoder, calls, |row| row.calls)?;
         let failures =
-            ("lineside_node_failures", "Calls of this gateway to the node that failed", MetricType::Counter);
+            ("lineside_node_failures", "This gateway's failed calls to the node", MetricType::Counter);
         self.nodes(&mut encoder, failures, |row| row.failures)?;
         self.loads(&mut encoder)?;
         self.ejections(&mut encoder)?;

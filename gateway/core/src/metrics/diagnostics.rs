@@ -25,7 +25,7 @@ pub(super) struct Snapshot {
 impl Collector for Snapshot {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let gauge = |value: usize| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
-        let help = "Whether the cluster has a problem, so that lineside status exits with 3";
+        let help = "1 while the cluster has a problem, so that lineside status exits with 3";
         let is_degraded = self.diagnostics.iter().any(ClusterDiagnostic::is_problem);
         let metric = encoder.encode_descriptor("lineside_degraded", help, None, MetricType::Gauge)?;
         gauge(is_degraded.into()).encode(metric)?;
@@ -34,8 +34,7 @@ impl Collector for Snapshot {
         let is_missing = |one: &&ClusterDiagnostic| {
             one.member.is_none() && [subject::UNSERVED, subject::LOADING].contains(&one.about.as_str())
         };
-        let help =
-            "Model versions that should serve: all but those unloaded on request or waiting for demand";
+        let help = "Model versions that should serve, except manually unloaded and on-demand ones that wait";
         let metric = encoder.encode_descriptor("lineside_models_expected", help, None, MetricType::Gauge)?;
         gauge(self.models_ready + self.diagnostics.iter().filter(is_missing).count()).encode(metric)?;
 
@@ -45,7 +44,7 @@ impl Collector for Snapshot {
             let model = one.model.as_ref().map_or("", |model| model.as_str());
             *counts.entry((severity, label_value(&one.about), model)).or_default() += 1;
         }
-        let help = "Problems and warnings that lineside status lists, by severity, subject and model";
+        let help = "Number of problems and warnings. Absent while there are none";
         let mut family = encoder.encode_descriptor("lineside_diagnostics", help, None, MetricType::Gauge)?;
         for ((severity, about, model), count) in counts.into_iter().take(SERIES_MAX) {
             let labels = [("severity", severity), ("about", about.as_str()), ("model", model)];

@@ -87,7 +87,7 @@ impl Requests {
 
 impl Collector for Requests {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "Requests answered, by route and status";
+        let help = "Completed requests";
         let mut family =
             encoder.encode_descriptor("lineside_http_requests", help, None, MetricType::Counter)?;
         for (route, counters) in self.routes() {
@@ -99,7 +99,7 @@ impl Collector for Requests {
                 }
             }
         }
-        let help = "Time from the head of a request to its answer";
+        let help = "Time from request headers to response";
         let name = "lineside_http_request_duration_seconds";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for (route, counters) in self.routes() {

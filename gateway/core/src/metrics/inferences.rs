@@ -33,9 +33,9 @@ const OTHER: &str = "unknown";
 type Seconds = (&'static str, &'static str, fn(&OneModel) -> &AtomicU64);
 
 const SECONDS: [Seconds; 3] = [
-    ("lineside_infer_seconds", "Time from a call to its answer, of all answers", |model| &model.whole_us),
-    ("lineside_infer_queue_seconds", "Time in nodes' queues, of all answers", |model| &model.queue_us),
-    ("lineside_infer_run_seconds", "Time in nodes' sessions, of all answers", |model| &model.run_us),
+    ("lineside_infer_seconds", "Total latency of inferences", |model| &model.whole_us),
+    ("lineside_infer_queue_seconds", "Total time in node queues", |model| &model.queue_us),
+    ("lineside_infer_run_seconds", "Total time running on nodes", |model| &model.run_us),
 ];
 
 /// How an inference ended.
@@ -268,7 +268,7 @@ impl Collector for Inferences {
             let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
             known.iter().map(|(name, model)| (name.clone(), Arc::clone(model))).collect()
         };
-        let help = "Inferences asked of the cluster, by model and result (ok, or the fault's name)";
+        let help = "Inferences. The result is ok or an error code";
         let mut family =
             encoder.encode_descriptor("lineside_infer_requests", help, None, MetricType::Counter)?;
         let mut write = |model: &str, results: &Results| {
@@ -280,7 +280,7 @@ impl Collector for Inferences {
         write(OTHER, &self.unknown.results)?;
         known.iter().try_for_each(|(name, model)| write(name.as_str(), &model.results))?;
 
-        let help = "Inferences that this gateway waits for, by model";
+        let help = "Inferences in progress";
         let mut family =
             encoder.encode_descriptor("lineside_infer_pending", help, None, MetricType::Gauge)?;
         for (name, model) in &known {
@@ -294,7 +294,7 @@ impl Collector for Inferences {
                 ConstCounter::new(seconds).encode(family.encode_family(&[("model", model.as_str())])?)?;
             }
         }
-        let help = "Verdicts on images, by model, version and verdict";
+        let help = "Image verdicts, for each model's latest 32 pairs of version and verdict";
         let mut family = encoder.encode_descriptor("lineside_verdicts", help, None, MetricType::Counter)?;
         for (name, model) in &known {
             let series = model.verdict_series.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -305,7 +305,7 @@ impl Collector for Inferences {
                 ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
             }
         }
-        let help = "Rows of the runs that answers came from: by answers, how many rows ran together";
+        let help = "Sum of the batch sizes that the requests ran in";
         let mut family =
             encoder.encode_descriptor("lineside_infer_batch_rows", help, None, MetricType::Counter)?;
         known.iter().try_for_each(|(name, model)| {

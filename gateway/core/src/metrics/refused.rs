@@ -77,7 +77,7 @@ fn count<T: PartialEq>(all: &[T], counts: &[AtomicU64], one: &T) {
 
 impl Collector for Refused {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "Requests and batch entries refused because they came too soon, by limit";
+        let help = "Requests and batch entries rejected by a rate limit (429)";
         let mut family =
             encoder.encode_descriptor("lineside_rate_limited", help, None, MetricType::Counter)?;
         for (limit, count) in LIMITS.iter().zip(&self.limits) {
@@ -85,7 +85,7 @@ impl Collector for Refused {
             let count = count.load(Ordering::Relaxed);
             ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
         }
-        let help = "Requests refused for what their caller is or may do, by reason";
+        let help = "401 and 403 responses: no_key, key_not_valid or not_allowed";
         let mut family =
             encoder.encode_descriptor("lineside_callers_refused", help, None, MetricType::Counter)?;
         for (reason, count) in Reason::ALL.iter().zip(&self.callers) {
@@ -93,7 +93,7 @@ impl Collector for Refused {
             let count = count.load(Ordering::Relaxed);
             ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
         }
-        let help = "Requests answered with 503 because the gateway's places were taken, or the client had its share of them";
+        let help = "503 responses from the gateway itself: full, or share (fair share exceeded)";
         let mut family = encoder.encode_descriptor("lineside_busy", help, None, MetricType::Counter)?;
         for (reason, count) in [("full", &self.full), ("share", &self.share)] {
             let count = count.load(Ordering::Relaxed);

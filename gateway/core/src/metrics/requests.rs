@@ -103,8 +103,7 @@ impl ModelRequests {
 
 impl Collector for ModelRequests {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help =
-            "Requests by model, route and result: ok, rejected (4xx), denied (401, 403, 429) or failed (5xx)";
+        let help = "Requests as clients saw them, including those that reached no node";
         let mut family =
             encoder.encode_descriptor("lineside_model_requests", help, None, MetricType::Counter)?;
         for (model, routes) in self.0.read().unwrap_or_else(PoisonError::into_inner).iter() {

@@ -19,19 +19,19 @@ impl Collector for Snapshot {
         let TrustReport { certificate_left, renewals, renewals_failed, trust_number } = self.0;
         let gauge = |value: u64| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
         let name = "lineside_certificate_expiry_seconds";
-        let help = "Time until this process' certificate ends";
+        let help = "Time until this member's certificate expires";
         let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         gauge(certificate_left.as_secs()).encode(metric)?;
 
         let name = "lineside_certificate_renewals";
-        let help = "Tries to renew this process' certificate, by result";
+        let help = "Renewal attempts: ok or failed";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
         for (result, count) in [("ok", renewals), ("failed", renewals_failed)] {
             ConstCounter::new(count).encode(family.encode_family(&[("result", result)])?)?;
         }
 
         let name = "lineside_trust_list_number";
-        let help = "Number of the trust list in force; the same on all members";
+        let help = "Trust list number, which should match on all gateways";
         let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         gauge(trust_number).encode(metric)
     }

@@ -97,9 +97,9 @@ const COLUMNS_MAX: usize = 118;
 /// The head of the sample.
 const HEAD: &str = "\
 # Settings of a model: <models>/NAME/model.toml for all versions of a model, <models>/NAME.toml beside NAME.onnx.
-# Everything here is optional. A value that is shown is the default; a line that begins with #key = has an example, and
-# its text says what holds without it. Times are written 250us, 5ms, 1.5s, 2m, 1h. Unknown keys are refused.
-# `lineside models check DIR` finds mistakes and shows what each model is run with; see docs/guides/tuning.md.
+# Every key is optional. The value shown is the default, unless the comment names another: then it is an example.
+# Durations look like 250us, 5ms, 1.5s, 2m or 1h. Unknown keys are rejected.
+# `lineside models check DIR` finds errors and shows each model's effective settings. See docs/guides/tuning.md.
 ";
 
 /// The sample file: every key with its default and what it means, from the sections of default settings.
@@ -114,11 +114,7 @@ pub fn sample(sections: Vec<Section>) -> String {
             let _ = writeln!(text, "{mark}[{}]", section.name);
         }
         for Row { key, value, without, example, about } in section.rows {
-            let without = match without {
-                "" => String::new(),
-                needed if needed.starts_with("needed") => format!(" It is {needed}."),
-                other => format!(" Without it: {other}."),
-            };
+            let without = if without.is_empty() { String::new() } else { format!(" Default: {without}.") };
             comment(&mut text, &format!("{about}{without}"));
             let _ = match value {
                 Some(value) if example.is_empty() => writeln!(text, "{mark}{key} = {value}"),

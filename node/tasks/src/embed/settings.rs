@@ -55,29 +55,29 @@ pub(crate) enum Pooling {
 /// The keys with their defaults and meanings, for the sample file and `lineside models check`.
 pub(super) fn rows(Embed { tokenizer, max_tokens, pooling, normalize, output, prefix }: &Embed) -> Vec<Row> {
     vec![
-        row("tokenizer", tokenizer, "The tokenizer, in the form of Hugging Face's tokenizers."),
+        row("tokenizer", tokenizer, "A Hugging Face tokenizer file of up to 64 MiB."),
         open(
             "max_tokens",
             written(max_tokens),
             "the model's own length, else 512",
             "256",
-            "Longer texts are cut.",
+            "Truncation length, 1 to 32,768.",
         ),
         open(
             "pooling",
             written(pooling),
             "as 1_Pooling/config.json says, else \"mean\"",
             "\"cls\"",
-            "\"mean\", \"cls\" (the first), \"lasttoken\", \"max\"; \"none\" for an output [texts, n].",
+            "`\"mean\"`, `\"cls\"`, `\"lasttoken\"`, `\"max\"`, or `\"none\"` for an already pooled output.",
         ),
-        row("normalize", normalize, "Whether vectors are brought to length 1."),
+        row("normalize", normalize, "Scale vectors to length 1."),
         open(
             "output",
             written(output),
             "the only one, else sentence_embedding, else last_hidden_state",
             "\"vectors\"",
-            "The output of vectors.",
+            "The output with the vectors.",
         ),
-        row("prefix", prefix, "Put before every text."),
+        row("prefix", prefix, "Prepended to each string, but not to token ids."),
     ]
 }

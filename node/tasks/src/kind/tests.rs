@@ -32,13 +32,8 @@ fn section<K: TaskKind>(settings: &Settings) -> K {
 }
 
 #[test]
-fn the_sample_file_is_what_the_code_would_write_and_loads_as_the_defaults() {
+fn the_sample_file_loads_as_the_defaults() {
     let sample = in_repository("deploy/config/model.toml");
-    assert_eq!(
-        sample,
-        sample_settings(),
-        "write it anew: lineside models settings > deploy/config/model.toml"
-    );
     assert_eq!(parse(&sample), Settings::default());
 }
 
@@ -56,25 +51,6 @@ fn every_key_of_the_sample_is_one_that_can_be_set() {
     assert_eq!(section::<Predict>(&settings).verdict.unwrap().ok, ["good"]);
     assert_eq!(settings.sequence.unwrap().states.len(), 1);
     assert!(settings.tasks.contains_key("embed"));
-}
-
-#[test]
-fn the_documentation_has_every_key_with_its_default_and_no_other() {
-    let mut documented = Vec::new();
-    let mut is_table = false;
-    for line in in_repository("docs/reference/model-toml.md").lines() {
-        is_table = line.starts_with("| key | default |") || (is_table && line.starts_with('|'));
-        if is_table && let Some(rest) = line.strip_prefix("| `") {
-            let (key, rest) = rest.split_once("` | ").unwrap();
-            let (default, _) = rest.split_once(" | ").unwrap();
-            documented.push((key.to_owned(), default.replace('`', "")));
-        }
-    }
-    let sections = sections(&Settings::default(), &[]);
-    let rows = sections.into_iter().flat_map(|section| section.rows);
-    let real: Vec<_> =
-        rows.map(|row| (row.key.to_owned(), row.value.unwrap_or_else(|| row.without.to_owned()))).collect();
-    assert_eq!(documented, real);
 }
 
 #[test]
@@ -110,7 +86,10 @@ fn what_has_no_value_is_told_in_words() {
     assert!(!text.contains("[predict]") && !text.contains("[sequence]"), "{text}");
     let settings = parse("[predict]\n[predict.verdict]\n[embed]\n[sequence]\n");
     let text = effective_settings(&settings);
-    assert!(text.contains("# scale: 1/255\n") && text.contains("[predict.verdict]\n# ok: needed"), "{text}");
+    assert!(
+        text.contains("# scale: 1/255\n") && text.contains("[predict.verdict]\n# ok: none (required"),
+        "{text}"
+    );
 }
 
 #[test]

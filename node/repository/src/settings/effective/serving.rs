@@ -32,21 +32,17 @@ pub fn sections(settings: &Settings) -> Vec<Section> {
     vec![
         there(
             "",
-            "Which versions serve, and where.",
+            "Versions, placement and rollout.",
             vec![self::versions(versions), self::copies(*copies), self::place(place), self::rollout(rollout)],
         ),
-        there("instances", "What runs at once.", self::instances(instances)),
-        there(
-            "batching",
-            "Whether and how requests are joined for one run, along their first dimension.",
-            self::batching(batching),
-        ),
-        there("queue", "Who waits, and for how long.", self::queue(queue)),
-        there("execution", "What computes.", self::execution(execution)),
-        there("limits", "What is refused before it runs.", self::limits(limits)),
-        there("cache", "Answers that are given again without a run.", self::cache(cache)),
-        there("warmup", "What is run at load, before the first request.", self::warmup(warmup)),
-        there("generate", "How a language model writes texts.", self::generate(generate)),
+        there("instances", "Concurrency.", self::instances(instances)),
+        there("batching", "Dynamic batching, along the first dimension.", self::batching(batching)),
+        there("queue", "Queue length, priorities and timeout.", self::queue(queue)),
+        there("execution", "Execution providers.", self::execution(execution)),
+        there("limits", "Limits that reject a request or model before it runs.", self::limits(limits)),
+        there("cache", "Response cache.", self::cache(cache)),
+        there("warmup", "Warm-up runs at load.", self::warmup(warmup)),
+        there("generate", "Generation with a language model.", self::generate(generate)),
         Section {
             name: "sequence",
             is_there: sequence.is_some(),
@@ -57,24 +53,24 @@ pub fn sections(settings: &Settings) -> Vec<Section> {
 }
 
 fn versions(versions: &Versions) -> Row {
-    let about = "\"latest\" (the highest alone), \"all\", { latest = 2 } or [1, 3].";
+    let about =
+        "Versions to serve: `\"latest\"`, `\"all\"`, `{ latest = 2 }` or `[1, 3]`. Each uses its own memory.";
     row("versions", versions, about)
 }
 
 fn copies(copies: u16) -> Row {
-    let about = "How many machines of a cluster that shares its models have it. 0: all of them.";
+    let about = "Minimum number of replicas. 0 means all nodes.";
     row("copies", copies, about)
 }
 
 fn place(place: &str) -> Row {
-    let about =
-        "Labels that these machines must have (member.labels), for example \"line=4\"; several with commas.";
+    let about = "Required node labels, separated by commas: `\"line=4\"`.";
     row("place", place, about)
 }
 
 fn rollout(rollout: &RolloutSteps) -> Row {
-    let about = "How a new version takes over: \"10%, 50%, 100%\" of the calls, 5 minutes each or \"10% 30m\"; \"shadow\" gets \
-                 copies of calls. It goes back by itself where it is worse than the version before. \"\": at once.";
+    let about = "Canary steps: `\"10%, 50%, 100%\"`, 5 minutes each, or `\"10% 30m\"`, or `\"shadow\"`. If empty, a \
+             new version is promoted immediately.";
     row("rollout", rollout, about)
 }
 
@@ -85,18 +81,10 @@ fn instances(Instances { count, threads, spinning }: &Instances) -> Vec<Row> {
             written(count),
             "the node's sessions, one per core",
             "2",
-            "Sessions, each on a thread of its own, 1 to 256. More than the machine has cores make none faster.",
+            "Sessions, each on its own thread, 1 to 256.",
         ),
-        row(
-            "threads",
-            threads,
-            "Threads of each session that share one operator's work, 1 to 256. More help one caller of a large model, and cost the others.",
-        ),
-        row(
-            "spinning",
-            spinning,
-            "Whether idle threads of a session spin: faster for one caller, at the price of whole cores.",
-        ),
+        row("threads", threads, "Intra-op threads per session, 1 to 256."),
+        row("spinning", spinning, "Whether idle threads spin between operators."),
     ]
 }
 
@@ -105,24 +93,21 @@ fn batching(Batching { mode, max_size, max_delay, preferred_sizes }: &Batching) 
         row(
             "mode",
             mode,
-            "\"auto\" joins where a measurement at load shows that it pays; \"on\" and \"off\" decide.",
+            "`\"auto\"` measures at load. `\"on\"` fails to load if the shapes prevent batching. `\"off\"` never \
+             batches.",
         ),
         open(
             "max_size",
             written(max_size),
-            "what the measurement found, 16 with \"on\"",
+            "as measured at load, 16 with \"on\"",
             "16",
-            "Most rows of one run, 1 to 1024. More rows make each of them wait for the last.",
+            "Maximum rows per batch, 1 to 1024.",
         ),
-        row(
-            "max_delay",
-            max_delay,
-            "How long a request may wait for others while a session is idle, at most 10s. Every lone request waits that long.",
-        ),
+        row("max_delay", max_delay, "Time to wait for more requests while a session is idle, up to `10s`."),
         row(
             "preferred_sizes",
             preferred_sizes,
-            "Rows that a run should have where there is a choice, upwards: with max_delay, a run begins at one of them.",
+            "Batch sizes that start without waiting: ascending, unique, up to `max_size`.",
         ),
     ]
 }
@@ -134,26 +119,26 @@ fn queue(QueueSettings { max, priority_levels, default_priority, timeout }: &Que
             written(max),
             "the node's queue_max, which bounds those of all models",
             "64",
-            "Requests of this model that may wait. A longer queue gives late answers where a refusal would have sent the request to an idle node.",
+            "Maximum queued requests for this model.",
         ),
         row(
             "priority_levels",
             priority_levels,
-            "Priorities that requests can have, 1 the highest; 0: all are equal. At most 16.",
+            "Number of priorities, up to 16, with 1 as the highest. 0 disables them.",
         ),
         open(
             "default_priority",
             written(default_priority),
             "the lowest",
             "1",
-            "The priority of requests that name none.",
+            "Priority of requests without one.",
         ),
         open(
             "timeout",
             written(timeout),
             "no limit but the request's deadline",
             "\"1s\"",
-            "Longest time that a request may wait, whatever its deadline says.",
+            "Maximum time in the queue.",
         ),
     ]
 }
@@ -163,23 +148,16 @@ fn execution(Execution { providers, options, optimization, cache, automatic: _ }
         row(
             "providers",
             providers,
-            "Execution providers in the order of preference: \"cpu\", \"cuda\", \"tensorrt\", \"openvino\", ...",
+            "Execution providers in order of preference: `cpu`, `cuda`, `tensorrt`, `openvino` and others.",
         ),
-        row(
-            "options",
-            options,
-            "Options of a provider, by its name, as ONNX Runtime documents them: { cuda = { device_id = 1 } }.",
-        ),
+        row("options", options, "ONNX Runtime's options per provider: `{ cuda = { device_id = 1 } }`."),
         row(
             "optimization",
             optimization,
-            "How much of the graph is rewritten at load: \"all\", \"extended\", \"basic\", \"off\".",
+            "Graph optimisation: `\"all\"`, `\"extended\"`, `\"basic\"` or `\"off\"`. Lower levels load faster \
+             and run slower.",
         ),
-        row(
-            "cache",
-            cache,
-            "Whether the optimised model, and a provider's engines, are kept on disk for the next start.",
-        ),
+        row("cache", cache, "Keep the optimised model and compiled engines in `node.model_cache`."),
     ]
 }
 
@@ -188,16 +166,16 @@ fn limits(ModelLimits { max_shape, elements_max, domains }: &ModelLimits) -> Vec
         row(
             "max_shape",
             max_shape,
-            "The largest shape of an input, by its name: { image = [8, 3, 640, 640] }. Without one, what varies in the model's file may be as large as a call can bring.",
+            "Largest shape per input, with all dimensions: `{ image = [8, 3, 640, 640] }`.",
         ),
         open(
             "elements_max",
             written(elements_max),
-            "what a call can bring",
+            "no limit but the request size",
             "1000000",
-            "Most elements of all inputs together.",
+            "Maximum elements of all inputs together.",
         ),
-        row("domains", domains, "Operator domains beyond ONNX's own and Microsoft's that the model may use."),
+        row("domains", domains, "Operator domains allowed besides ONNX's and Microsoft's."),
     ]
 }
 
@@ -207,16 +185,13 @@ fn sequence(Sequence { states, idle_timeout, max }: &Sequence) -> Vec<Row> {
         open(
             "states",
             Some(states).filter(|states| !states.is_empty()).and_then(written),
-            "needed",
+            "none (required)",
             example,
-            "The inputs that take the state, and the outputs that give the next; shape is that at the start, zeros: by default the input's, with 1 where it varies.",
+            "State tensors: `[{ input = \"state\", output = \"stateN\" }]`, each with an optional initial \
+             `shape`.",
         ),
-        row("idle_timeout", idle_timeout, "A sequence without a request for this long is forgotten."),
-        row(
-            "max",
-            max,
-            "Most sequences at once, each with its state's bytes; beyond, a new one is refused as busy.",
-        ),
+        row("idle_timeout", idle_timeout, "Idle time after which a sequence is dropped."),
+        row("max", max, "Concurrent sequences. Further ones are rejected as busy."),
     ]
 }
 
@@ -225,55 +200,54 @@ fn cache(Cache { bytes_max, lifetime }: &Cache) -> Vec<Row> {
         row(
             "bytes_max",
             bytes_max,
-            "Bytes that the answers may take; 0 keeps none. Only for models that give the same inputs the same answer.",
+            "Cache size per node, up to 1 TiB, for deterministic models only. 0 disables the cache.",
         ),
         open(
             "lifetime",
             written(lifetime),
-            "until the room is needed, or the version goes",
+            "until evicted, or the version is unloaded",
             "\"10m\"",
-            "How long an answer is kept at most.",
+            "Maximum age of an entry.",
         ),
     ]
 }
 
 fn generate(Generate { texts_max, tokens_max, cache_bytes_max, threads, spinning }: &Generate) -> Vec<Row> {
     vec![
-        row("texts_max", texts_max, "Texts that are written at once, 1 to 64. More than 8 give little more."),
+        row("texts_max", texts_max, "Concurrent generations, 1 to 64. More than 8 adds little throughput."),
         open(
             "tokens_max",
             written(tokens_max),
             "the model's own context",
             "2048",
-            "Most tokens of a prompt and its answer together.",
+            "Maximum tokens of prompt and response together.",
         ),
-        row(
-            "cache_bytes_max",
-            cache_bytes_max,
-            "Most memory for what was read and written, of all texts together; beside a long text, fewer are written at once.",
+        row("cache_bytes_max", cache_bytes_max, "KV cache size for all generations together."),
+        open(
+            "threads",
+            written(threads),
+            "as measured at load",
+            "2",
+            "Compute threads, 1 to 256. They run at low priority.",
         ),
-        open("threads", written(threads), "as measured at load", "2", "Threads that compute."),
         open(
             "spinning",
             written(spinning),
             "as measured at load",
             "false",
-            "Whether they spin while a token is computed.",
+            "Whether threads spin within a token. Faster for small models, but uses more CPU.",
         ),
     ]
 }
 
 fn warmup(Warmup { runs, shape }: &Warmup) -> Vec<Row> {
     vec![
-        row(
-            "runs",
-            runs,
-            "Runs per session, 0 to 1000. The first run of a model takes memory and plans; 0 leaves it to a caller.",
-        ),
+        row("runs", runs, "Warm-up runs per session, 0 to 1000. With 0, the first request is slower."),
         row(
             "shape",
             shape,
-            "The shape of an input, by its name: { image = [1, 3, 640, 640] }. Without one, 1 for the first dimension, and 64 (else 1) for each other that varies.",
+            "Shape per input. By default the first dimension is 1 and other dynamic ones are 64, or 1 if that \
+             fails.",
         ),
     ]
 }
