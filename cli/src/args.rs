@@ -93,10 +93,10 @@ enum Command {
     Completions(commands::completions::CompletionsArgs),
     /// Generate the man pages
     Man(commands::completions::ManArgs),
-    /// Try a model in a process of its own; nodes do that themselves
+    /// Validate a model in a separate process; used by nodes
     #[command(hide = true)]
     TryModel(commands::trial::TrialArgs),
-    /// Run a model in a process of its own; nodes do that themselves
+    /// Run a model in a separate process; used by nodes
     #[command(hide = true)]
     RunModel(commands::isolated::IsolatedArgs),
 }
@@ -138,20 +138,20 @@ const ELSEWHERE: [(&[&str], &str); 9] = [
     (&["serve", "server", "start", "launch", "daemon"], "`lineside up` runs models and serves HTTP"),
     (
         &["stop", "down", "kill", "quit", "shutdown", "leave"],
-        "`lineside drain` has the member finish what it runs and end; a service: `systemctl stop lineside`",
+        "`lineside drain` shuts a member down gracefully; for a service: `systemctl stop lineside`",
     ),
-    (&["restart"], "`systemctl restart lineside`; `systemctl reload lineside` has the settings read again"),
-    (&["logs", "log"], "`journalctl -u lineside` shows those of the service; else they go to stderr"),
+    (&["restart"], "`systemctl restart lineside`; `systemctl reload lineside` reloads the settings"),
+    (&["logs", "log"], "`journalctl -u lineside` shows the service's log; otherwise it goes to stderr"),
     (&["ps", "nodes", "ls", "list"], "`lineside members` lists the machines, `lineside models` the models"),
-    (&["predict", "call", "request"], "`lineside infer` calls a model"),
-    (&["chat", "ask", "generate"], "`lineside run` asks a language model"),
+    (&["predict", "call", "request"], "`lineside infer` sends a request to a model"),
+    (&["chat", "ask", "generate"], "`lineside run` prompts a language model"),
     (
         &["load", "add", "deploy", "push", "pull"],
-        "a model is copied into the models directory: `lineside models --help`",
+        "`lineside models push` uploads a model; see `lineside models --help`",
     ),
     (
         &["install", "setup"],
-        "`lineside runtime install` gets ONNX Runtime; install.sh of the package makes a service",
+        "`lineside runtime install` installs ONNX Runtime; the package's install.sh sets up a service",
     ),
 ];
 
@@ -221,7 +221,7 @@ impl Cli {
 /// The flags of every command that reads settings.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct SettingsArgs {
-    /// The file with the settings [default: $LINESIDE_CONFIG, else /etc/lineside/lineside.toml if it is there]
+    /// The settings file [default: $LINESIDE_CONFIG, else /etc/lineside/lineside.toml if it exists]
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// The data directory [default: /var/lib/lineside for root, else ~/.local/share/lineside]

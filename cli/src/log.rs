@@ -105,7 +105,7 @@ impl LogControl for Control {
         self.filter.reload(filter).map_err(|error| error.to_string())?;
         let before = std::mem::replace(&mut *level, directives.to_owned());
         drop(level);
-        tracing::info!(before, now = directives, "the log was changed");
+        tracing::info!(before, now = directives, "the log level was changed");
         Ok(())
     }
 }

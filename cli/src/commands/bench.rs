@@ -22,7 +22,7 @@ const SECONDS_MAX: u64 = 3_600;
 /// `lineside bench`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
-    /// More and more requests through one gateway and three nodes, one of which is killed on each step
+    /// Raise the request rate in steps through one gateway and three nodes, and kill a node in each step
     Ladder(LadderArgs),
 }
 
@@ -30,13 +30,13 @@ pub(crate) enum BenchCommand {
 #[derive(Debug, Args)]
 #[command(after_help = ENDS)]
 pub(crate) struct LadderArgs {
-    /// Requests per second, step by step
+    /// Requests per second for each step
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_values_t = [500, 2_000, 5_000, 8_000], value_parser = clap::value_parser!(u32).range(1..=i64::from(RATE_MAX)))]
     steps: Vec<u32>,
-    /// How long each step takes
+    /// Duration of each step, in seconds
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=SECONDS_MAX))]
     seconds: u64,
-    /// By which protocol the requests go
+    /// The protocol of the requests
     #[arg(long, value_enum, default_value_t = Via::Http)]
     via: Via,
     /// The ONNX Runtime library [default: searched for, and installed if there is none]
@@ -50,7 +50,7 @@ pub(crate) struct LadderArgs {
 /// By which protocol requests go.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Via {
-    /// HTTP/1.1 with kept connections and binary tensors
+    /// HTTP/1.1 with keep-alive and binary tensors
     Http,
     /// QUIC, with the client library
     Quic,
@@ -58,12 +58,12 @@ enum Via {
 
 /// Below the help text.
 const ENDS: &str = "\
-Requests come when they are due, whether or not the ones before have their answers, and latencies count from then. At \
-most 96 are under way; what is due beyond waits, and its wait counts. CPU is user and system time of a step, the load's \
-own too, which shares the cores. REACHED is what was answered in the step's time.
+The load is open-loop: requests are sent on schedule, and latency counts from the scheduled time. At most 96 are in \
+flight, and further ones wait. CPU is the user and system time of a step, including the load generator, which shares \
+the cores. REACHED is the rate of responses within the step.
 
-The report goes to stdout, progress to stderr. Exit code 1 if a request that was sent had no right answer. Use a release \
-build: another one measures itself.";
+The report goes to stdout, progress to stderr. Exits with 1 if a request that was sent got no correct response. Use a \
+release build.";
 
 impl BenchCommand {
     /// Runs the measurement. The exit code says whether every request had its right answer.

@@ -30,34 +30,34 @@ use crate::{
 /// `lineside certs …`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Certs {
-    /// Make a cluster: its authority and this machine's identity
+    /// Create a cluster: its CA and this machine's identity
     Init(WithFormat<make::InitArgs>),
-    /// Show the identity of this machine, whom it trusts and when it is renewed
+    /// Show this machine's identity, the CAs it trusts and its next renewal
     Show(show::ShowArgs),
-    /// Print the authority's certificate (PEM): what clients need to check the cluster's HTTPS
+    /// Print the CA certificate (PEM), which clients need to verify the cluster's HTTPS
     Ca(WithFormat<web::CaArgs>),
-    /// Become a client with a token
+    /// Get a client identity with a join token
     Join(WithFormat<join::JoinArgs>),
-    /// Make an admin's identity, for a day
+    /// Create an admin identity that is valid for a day
     Admin(WithFormat<make::AdminArgs>),
-    /// Make an identity for another machine, its key too; a token or a request is better: the key then stays there
+    /// Create an identity and its key for another machine; prefer a token or a request
     Issue(WithFormat<make::IssueArgs>),
-    /// Ask for a certificate by a file: for machines that no network reaches
+    /// Write a certificate request to a file, for a machine that cannot reach the CA host
     Request(WithFormat<offline::RequestArgs>),
-    /// Answer a request that came by a file
+    /// Sign a certificate request from a file
     Sign(WithFormat<offline::SignArgs>),
-    /// Put the answer to this machine's request into force
+    /// Install the certificate that was signed for this machine's request
     Install(WithFormat<offline::InstallArgs>),
-    /// Shut a machine or a certificate out of the cluster
+    /// Revoke a machine or a certificate
     Revoke(WithFormat<revoke::RevokeArgs>),
-    /// List the certificates that were issued
+    /// List the issued certificates
     Issued(revoke::IssuedArgs),
-    /// Replace the authority by a new one
+    /// Replace the CA with a new one
     #[command(subcommand)]
     RotateCa(rotate::RotateCommand),
-    /// Encrypt the authority's key with a passphrase, or set another one
+    /// Set, change or remove the passphrase of the CA key
     Passphrase(WithFormat<lock::PassphraseCommandArgs>),
-    /// Show the audit log of the authority
+    /// Show the CA's audit log
     Audit(WithFormat<audit::AuditArgs>),
     /// Show which role may call which method
     Roles(FormatArgs),

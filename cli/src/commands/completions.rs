@@ -13,7 +13,7 @@ use crate::{
 /// `lineside completions`.
 #[derive(Debug, Args)]
 pub(crate) struct CompletionsArgs {
-    /// For which shell
+    /// The shell
     #[arg(value_enum)]
     shell: Shell,
 }
@@ -21,7 +21,7 @@ pub(crate) struct CompletionsArgs {
 /// `lineside man`.
 #[derive(Debug, Args)]
 pub(crate) struct ManArgs {
-    /// A directory for a page of each command [default: the page of lineside itself, on stdout]
+    /// A directory for one page per command [default: only the main page, on stdout]
     directory: Option<PathBuf>,
 }
 
@@ -42,7 +42,7 @@ impl ManArgs {
             let mut page = Vec::new();
             clap_mangen::Man::new(command).render(&mut page).or_fail(
                 Exit::Failure,
-                "cannot make the page",
+                "cannot generate the man page",
                 "",
             )?;
             output::data(String::from_utf8_lossy(&page))?;

@@ -18,18 +18,18 @@ use crate::{
 /// `lineside config …`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConfigCommand {
-    /// Find mistakes; exit code 78 when there are any
+    /// Validate the settings; exits with 78 if they are invalid
     Check(CheckArgs),
     /// Show the settings that a member would start with here
     Show(ShowArgs),
-    /// Give many members the same settings: checked everywhere first, then one restart after the other where it takes one
+    /// Push settings to members: validated on all first, with a rolling restart if needed
     Push(push::PushArgs),
 }
 
 /// `lineside config check`.
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
-    /// A file to check by itself [default: the file and the environment that a member would start with]
+    /// A file to check on its own [default: the file and the environment that a member would start with]
     file: Option<PathBuf>,
     #[command(flatten)]
     settings: SettingsArgs,
@@ -38,10 +38,10 @@ pub(crate) struct CheckArgs {
 /// `lineside config show`.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// The defaults as a file, with what each key means
+    /// Print the defaults as a commented file
     #[arg(long, conflicts_with = "origin")]
     default: bool,
-    /// Where each value comes from
+    /// Show where each value comes from
     #[arg(long)]
     origin: bool,
     #[command(flatten)]
@@ -66,14 +66,14 @@ fn check(args: CheckArgs) -> Outcome {
         Some(file) => {
             let bytes = std::fs::read(file).map_err(|error| {
                 let what = format!("cannot read {}", file.display());
-                Failure::new(Exit::Config, what, error, "name a file that is there and can be read")
+                Failure::new(Exit::Config, what, error, "name an existing, readable file")
             })?;
             (load_file(file, &bytes)?, file.display().to_string())
         }
         None => (args.settings.load(Vec::new())?, "the configuration".to_owned()),
     };
     loaded.check_paths()?;
-    output::note(format_args!("{what} is good"));
+    output::note(format_args!("{what} is valid"));
     Ok(Exit::Ok)
 }
 

@@ -28,17 +28,16 @@ use crate::{
 pub(crate) struct ConnectArgs {
     #[command(flatten)]
     settings: SettingsArgs,
-    /// The directory of the identity to use [default: the one of this machine's member]
+    /// The identity directory [default: that of the local member]
     #[arg(long, value_name = "DIR")]
     identity: Option<PathBuf>,
-    /// The identity to use as a pair of files: the certificate, with the authorities' behind it
+    /// The identity as a pair of files: the certificate, followed by the CA certificates
     #[arg(long, value_name = "FILE", requires = "key", conflicts_with = "identity")]
     cert: Option<PathBuf>,
-    /// The key of --cert
+    /// The private key for --cert
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
-    /// A member to ask, HOST or HOST:PORT; may be given several times [default: the member that runs on this
-    /// machine, and the seeds in the settings]
+    /// A member to connect to, HOST or HOST:PORT; repeatable [default: the local member and the seeds in the settings]
     #[arg(long, value_name = "ADDR", value_parser = with_port)]
     connect: Vec<String>,
 }
@@ -113,7 +112,7 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_current_thread().enable_all().build().or_fail(
         Exit::Failure,
         "cannot start",
-        "close some programs: the system gives no more files or threads",
+        "close some programs: the system is out of file descriptors or threads",
     )
 }
 
@@ -182,9 +181,8 @@ fn load_identity(place: &Place, config: &Config) -> Result<Credentials, Failure>
                     Exit::Failure,
                     what,
                     why,
-                    "name the member's --data-dir, or an identity of its own with --identity DIR or --cert FILE --key FILE; \
-                     a line that makes one is printed, on the machine with the authority's key, by: lineside token create \
-                     --role client",
+                    "pass the member's --data-dir, or an identity with --identity DIR or --cert FILE --key \
+                     FILE; to get one, run on the CA host: lineside token create --role client",
                 )
             }
             error => unusable_identity(&what, &error),
@@ -204,7 +202,7 @@ fn check_role(identity: &Identity, method: &str) -> Result<(), Failure> {
             identity.name(),
             identity.role()
         ),
-        "on the machine with the authority's key: lineside certs admin --out DIR; then add --identity DIR",
+        "on the CA host: lineside certs admin --out DIR; then add --identity DIR",
     ))
 }
 
@@ -226,7 +224,7 @@ fn addresses(named: &[String], config: &Config) -> Result<Addresses, Failure> {
     if addresses.found.is_empty() {
         Err(Failure::new(
             Exit::Unreachable,
-            "no member is known that could be asked",
+            "no member is known to connect to",
             addresses.looked.join("; "),
             "name one with --connect HOST, or the --data-dir of the member on this machine; `lineside up` starts one",
         ))
@@ -305,7 +303,7 @@ pub(super) fn not_connected(error: &ConnectError) -> Failure {
             "name a member with --connect HOST:PORT",
         ),
         ConnectError::Identity(_) | ConnectError::Bind(_) => {
-            Failure::new(Exit::Failure, "cannot begin to call the cluster", error, "")
+            Failure::new(Exit::Failure, "cannot create a client for the cluster", error, "")
         }
     }
 }
@@ -314,7 +312,7 @@ pub(super) fn not_connected(error: &ConnectError) -> Failure {
 pub(crate) fn not_answered(error: &AskError) -> Failure {
     let (exit, remedy) = match error {
         AskError::NoMember | AskError::Late { .. } | AskError::Broken { .. } => {
-            (Exit::Unreachable, "try again; `lineside status` tells how the cluster is")
+            (Exit::Unreachable, "try again; `lineside status` shows the cluster's health")
         }
         AskError::UnknownMember(_) => (Exit::Failure, "`lineside members` lists the members"),
         AskError::Refused { fault, .. } if fault.code == FaultCode::PermissionDenied => (
@@ -323,13 +321,13 @@ pub(crate) fn not_answered(error: &AskError) -> Failure {
              them",
         ),
         AskError::Refused { fault, .. } if fault.code == FaultCode::MethodNotFound => {
-            (Exit::Failure, "bring the cluster and this program to the same release")
+            (Exit::Failure, "upgrade the cluster and this program to the same release")
         }
         AskError::Refused { .. } => (Exit::Failure, ""),
     };
     let what = match error {
-        AskError::Refused { .. } => "the cluster refused this",
-        _ => "the cluster did not answer",
+        AskError::Refused { .. } => "the cluster rejected the request",
+        _ => "the cluster did not respond",
     };
     Failure::new(exit, what, error, remedy)
 }
@@ -359,13 +357,13 @@ pub(crate) fn select<'a>(rows: &'a [MemberRow], wanted: &str) -> Result<&'a Memb
                 Exit::Failure,
                 format!("there is no member {wanted:?}"),
                 why,
-                "give a name or the beginning of an id",
+                "pass a name or an id prefix",
             ))
         }
         _ => {
             let ids: Vec<_> = found.iter().map(|row| format!("{} {}", row.name, row.node.short())).collect();
-            let what = format!("{wanted:?} can be {} members", ids.len());
-            Err(Failure::new(Exit::Failure, what, ids.join(", "), "give more of the id"))
+            let what = format!("{wanted:?} matches {} members", ids.len());
+            Err(Failure::new(Exit::Failure, what, ids.join(", "), "pass a longer id prefix"))
         }
     }
 }

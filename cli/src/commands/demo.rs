@@ -13,16 +13,16 @@ use crate::{
 #[derive(Debug, Args)]
 #[command(after_help = ENDS)]
 pub(crate) struct DemoArgs {
-    /// Where the gateway serves HTTP; port 0 takes a free one
+    /// The gateway's HTTP address; port 0 picks a free one
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:0")]
     http: SocketAddr,
-    /// How long there is traffic, in seconds
+    /// Duration of the traffic, in seconds
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u64).range(SECONDS_MIN..=SECONDS_MAX))]
     seconds: u64,
     /// The ONNX Runtime library [default: searched for, and installed if there is none]
     #[arg(long, value_name = "PATH")]
     onnxruntime: Option<PathBuf>,
-    /// End after the report, in the place of running until ctrl-C
+    /// Exit after the report, instead of running until Ctrl-C
     #[arg(long)]
     exit: bool,
     /// Write the report as one JSON object; combine with --exit in scripts
@@ -32,10 +32,10 @@ pub(crate) struct DemoArgs {
 
 /// Below the help text.
 const ENDS: &str = "\
-Starts three nodes and a gateway on this machine, sends them pictures and vibration rows by HTTP and by QUIC, kills a \
-node and starts it again. Without --exit they go on until ctrl-C, also with --json; all of them end with the demo.
+Starts three nodes and a gateway on this machine, sends them images and vibration data over HTTP and QUIC, kills a \
+node and restarts it. Without --exit they keep running until Ctrl-C, also with --json. All of them exit with the demo.
 
-The report goes to stdout, progress to stderr. Exit code 1 if a request was lost or had a wrong answer.";
+The report goes to stdout, progress to stderr. Exits with 1 if a request was lost or got a wrong response.";
 
 /// Runs the demo.
 pub(crate) fn run(args: DemoArgs) -> Outcome {

@@ -26,7 +26,7 @@ const GOODBYE: Duration = Duration::from_secs(15);
 /// The flags of all three.
 #[derive(Debug, Args)]
 struct OrderArgs {
-    /// The member: its name or the beginning of its id [default: the one of this machine]
+    /// The member's name or id prefix [default: the local member]
     node: Option<String>,
     #[command(flatten)]
     passphrase: PassphraseArgs,
@@ -41,13 +41,13 @@ struct OrderArgs {
 pub(crate) struct DrainArgs {
     #[command(flatten)]
     order: OrderArgs,
-    /// Do it also where nobody else serves what this member does
+    /// Drain even the last gateway, or the last node that serves a model
     #[arg(long)]
     force: bool,
-    /// Give the order, and do not wait until the member has left
+    /// Do not wait until the member has left
     #[arg(long, conflicts_with = "timeout")]
     no_wait: bool,
-    /// Longest wait; the member goes on leaving after it [default: member.drain_within and 15s]
+    /// How long to wait; the drain continues after a timeout [default: member.drain_within plus 15s]
     #[arg(long, value_name = "TIME", value_parser = humantime)]
     timeout: Option<Duration>,
 }
@@ -57,7 +57,7 @@ pub(crate) struct DrainArgs {
 pub(crate) struct CordonArgs {
     #[command(flatten)]
     order: OrderArgs,
-    /// Do it also where no other node serves what this one does
+    /// Cordon even the last node that serves a model
     #[arg(long)]
     force: bool,
 }
@@ -80,7 +80,7 @@ impl DrainArgs {
             let name = label(rows, row);
             operator.order(&name, row, method::MEMBER_DRAIN).await?;
             if no_wait {
-                format.write(format_args!("{name} was told to leave\n"), &done(row, &name, "draining"))?;
+                format.write(format_args!("{name} is draining\n"), &done(row, &name, "draining"))?;
                 return Ok(Exit::Ok);
             }
             let within = timeout.unwrap_or(operator.config().member.drain_within + GOODBYE);
@@ -152,7 +152,7 @@ fn check_missed(order: &str, rows: &[MemberRow], row: &MemberRow) -> Result<(), 
         Exit::Failure,
         format!("nothing was changed: without {name} requests would fail"),
         format!("no other member that takes work serves {}", output::first(&missed)),
-        format!("start another one first; if it is meant: lineside {order} {name} --force"),
+        format!("start another one first, or override this: lineside {order} {name} --force"),
     ))
 }
 
@@ -193,7 +193,7 @@ fn missed(rows: &[MemberRow], row: &MemberRow, ends: bool) -> Vec<String> {
 
 /// Of `--timeout`, as in the settings.
 fn humantime(text: &str) -> Result<Duration, String> {
-    read_time(text).ok_or_else(|| "write a time, for example 90s or 5m".to_owned())
+    read_time(text).ok_or_else(|| "expected a duration, such as 90s or 5m".to_owned())
 }
 
 async fn listed(client: &Client) -> Result<Vec<MemberRow>, Failure> {

@@ -31,16 +31,16 @@ pub(crate) struct InferArgs {
     /// Only this version [default: the latest that serves]
     #[arg(long = "version", id = "model_version", value_name = "N")]
     version: Option<ModelVersion>,
-    /// An input: NAME=JSON (nested or flat arrays), NAME=@FILE.json, or NAME=@FILE with the tensor's bytes as they are
+    /// An input: NAME=JSON (nested or flat arrays), NAME=@FILE.json, or NAME=@FILE with raw tensor bytes
     #[arg(short, long, value_name = "NAME=VALUE", value_parser = GivenInput::parse)]
     input: Vec<GivenInput>,
     /// The shape of an input, NAME=1,16 [default: from the JSON's nesting and the model]
     #[arg(long, value_name = "NAME=DIMS", value_parser = GivenShape::parse)]
     shape: Vec<GivenShape>,
-    /// How long to wait, all tries together
+    /// The timeout, including failover
     #[arg(long, default_value = "10s", value_name = "TIME", value_parser = deadline)]
     deadline: Duration,
-    /// Only this output; may be given several times [default: all]
+    /// Only this output; repeatable [default: all]
     #[arg(long, value_name = "NAME")]
     output_name: Vec<String>,
     #[command(flatten)]
@@ -60,7 +60,7 @@ Examples:
 fn deadline(text: &str) -> Result<Duration, String> {
     read_time(text)
         .filter(|time| !time.is_zero())
-        .ok_or_else(|| "write a time such as 500ms or 5s".to_owned())
+        .ok_or_else(|| "expected a duration, such as 500ms or 5s".to_owned())
 }
 
 impl InferArgs {
@@ -124,7 +124,7 @@ fn find<'a>(
         };
         let version = version.map(|version| format!(" version {version}")).unwrap_or_default();
         let remedy = if names.is_empty() {
-            "put a model into the models directory of a node; `lineside status` tells whether there is a node"
+            "put a model into a node's model repository; `lineside status` shows whether there is a node"
         } else {
             "`lineside models` lists them"
         };
@@ -139,13 +139,13 @@ fn known(model: &ModelInfo) -> Result<&ModelInfo, Failure> {
     }
     let why = model.reason.as_deref().unwrap_or("no node has loaded it yet");
     let what = format!("{} version {} is {}", model.name, model.version, model.state.as_str());
-    Err(Failure::new(Exit::Failure, what, why, "`lineside models` tells when it is READY"))
+    Err(Failure::new(Exit::Failure, what, why, "`lineside models` shows when it is READY"))
 }
 
 /// What a model takes, for whoever gave it something else.
 fn takes(model: &ModelInfo) -> String {
     if model.inputs.is_empty() {
-        "the cluster does not know what the model takes; see `lineside models`".to_owned()
+        "the model's inputs are not known; see `lineside models`".to_owned()
     } else {
         format!("{} takes {}", model.name, super::models::specs(&model.inputs))
     }
@@ -157,7 +157,7 @@ fn not_inferred(error: &CallError, model: &ModelInfo, is_image: bool) -> Failure
         CallError::UnknownModel { .. } | CallError::UnknownVersion { .. } => {
             "`lineside models` lists the models".to_owned()
         }
-        CallError::NoNode { .. } => "`lineside status` tells what is wrong".to_owned(),
+        CallError::NoNode { .. } => "`lineside status` shows what is wrong".to_owned(),
         CallError::AllBusy { .. } => "try again, or add a node".to_owned(),
         CallError::Late { executed: Executed::No, .. } => {
             "try again with a longer --deadline; nothing was run".to_owned()
@@ -167,7 +167,7 @@ fn not_inferred(error: &CallError, model: &ModelInfo, is_image: bool) -> Failure
         CallError::Refused { .. } if is_image => image::FORMATS.to_owned(),
         CallError::Refused { .. } => takes(model),
     };
-    Failure::new(Exit::Failure, format!("{} gave no answer", model.name), error, remedy)
+    Failure::new(Exit::Failure, format!("the request to {} failed", model.name), error, remedy)
 }
 
 fn show(roster: &Roster, answer: &Answer, took: Duration, is_image: bool, format: Format) -> Outcome {

@@ -40,13 +40,13 @@ pub(crate) struct JobsArgs {
     action: Option<Action>,
     /// Only this job, with its result
     id: Option<String>,
-    /// Wait until that job has ended, and tell its changes
+    /// Wait for the job to finish, and print its status changes
     #[arg(short, long, requires = "id")]
     watch: bool,
     /// Only jobs in this state
     #[arg(long, conflicts_with = "id")]
     status: Option<State>,
-    /// How many jobs at most
+    /// Maximum number of jobs to list
     #[arg(long, default_value_t = 20, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
     #[command(flatten)]
@@ -57,13 +57,13 @@ pub(crate) struct JobsArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Hand in a job
+    /// Submit a job
     Submit(SubmitArgs),
-    /// Cancel a job that has not ended
+    /// Cancel an unfinished job
     Cancel(CancelArgs),
-    /// Run a job again that failed or was cancelled, or all that failed
+    /// Retry a failed or cancelled job, or all failed jobs
     Retry(RetryArgs),
-    /// Show or choose the members that keep copies of all jobs
+    /// Show or configure job replication
     Engine(EngineArgs),
 }
 
@@ -81,22 +81,22 @@ enum State {
 struct SubmitArgs {
     /// The model, as NAME or NAME:VERSION
     model: String,
-    /// Its inputs by their names, as a JSON object
+    /// Its inputs by name, as a JSON object
     #[arg(value_parser = object)]
     input: Map<String, Value>,
-    /// Wait until it has ended, and tell its changes
+    /// Wait for the job to finish, and print its status changes
     #[arg(short, long)]
     watch: bool,
-    /// Do not run it before this moment, for example 2026-12-24T06:00:00Z
+    /// The earliest time to run it, for example 2026-12-24T06:00:00Z
     #[arg(long, value_name = "TIME")]
     at: Option<String>,
-    /// Cancel it after this time, for example 6m, if it has not ended
+    /// Cancel it if it has not finished after this duration, for example 6m
     #[arg(long, value_name = "TIME")]
     cancel_after: Option<String>,
-    /// Before others of the same model: 1 is the highest
+    /// Its priority among the model's jobs; 1 is the highest
     #[arg(long, value_name = "N")]
     priority: Option<u8>,
-    /// Tell this address of it; the gateway's settings must list its host
+    /// A URL to notify; its host must be in jobs.webhook_hosts
     #[arg(long, value_name = "URL")]
     webhook: Option<String>,
     #[command(flatten)]
@@ -107,7 +107,7 @@ struct SubmitArgs {
 
 #[derive(Debug, Args)]
 struct CancelArgs {
-    /// The id of the job
+    /// The job id
     id: String,
     #[command(flatten)]
     connect: ConnectArgs,
@@ -117,10 +117,10 @@ struct CancelArgs {
 
 #[derive(Debug, Args)]
 struct RetryArgs {
-    /// The id of the job
+    /// The job id
     #[arg(required_unless_present = "all")]
     id: Option<String>,
-    /// All that failed
+    /// All failed jobs
     #[arg(long, conflicts_with = "id")]
     all: bool,
     #[command(flatten)]
@@ -248,9 +248,9 @@ fn retry(args: RetryArgs) -> Outcome {
             if job["status"] == "succeeded" {
                 return Err(Failure::new(
                     Exit::Failure,
-                    "the job does not run again",
+                    "the job cannot be retried",
                     "it has succeeded",
-                    "`lineside jobs ID` shows its result; hand it in anew to have another one",
+                    "`lineside jobs ID` shows its result; submit it again for a new one",
                 ));
             }
             return show(&job, output).map(|_| Exit::Ok);
@@ -282,8 +282,8 @@ fn retry(args: RetryArgs) -> Outcome {
 
 fn read(job: &Value) -> Result<Job, Failure> {
     Job::deserialize(job).map_err(|error| {
-        let fix = "bring the cluster and this program to the same release";
-        Failure::new(Exit::Failure, "the answer is no job", error, fix)
+        let fix = "upgrade the cluster and this program to the same release";
+        Failure::new(Exit::Failure, "the response is not a job", error, fix)
     })
 }
 
@@ -336,14 +336,14 @@ fn list(document: &Value, output: Format) -> Outcome {
     let jobs: Vec<Job> =
         document["results"].as_array().into_iter().flatten().map(read).collect::<Result<_, _>>()?;
     if jobs.is_empty() {
-        output::note("there are no jobs: `lineside jobs submit --help` tells how to hand one in");
+        output::note("there are no jobs: see `lineside jobs submit --help`");
     } else {
         output::data(table(&jobs))?;
     }
     let missing: Vec<_> =
         document["missing"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     if !missing.is_empty() {
-        output::note(format_args!("without the jobs of {}, which did not answer", missing.join(", ")));
+        output::note(format_args!("without the jobs of {}, which did not respond", missing.join(", ")));
     }
     let engines = document["engines"].as_array().into_iter().flatten();
     for engine in engines.filter_map(|engine| Engine::deserialize(engine).ok()) {

@@ -16,13 +16,13 @@ use crate::{
 /// `lineside join`.
 #[derive(Debug, Args)]
 pub(crate) struct JoinArgs {
-    /// The token, or the whole line, that `lineside token create` printed
+    /// The token, or the whole join command, that `lineside token create` printed
     #[arg(required = true, value_name = "TOKEN")]
     token: Vec<String>,
-    /// What the token is for: node, or gateway
+    /// The token's role: node or gateway
     #[arg(long, default_value = "node", value_parser = role)]
     role: Role,
-    /// The machine's name for people; one that the token was made for outranks it [default: the host's name]
+    /// The machine's name, unless the token sets one [default: the host name]
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
@@ -35,7 +35,7 @@ fn role(text: &str) -> Result<Role, String> {
     match text {
         "node" => Ok(Role::Node),
         "gateway" => Ok(Role::Gateway),
-        _ => Err("it is node or gateway; a client joins with: lineside certs join".to_owned()),
+        _ => Err("expected node or gateway; a client joins with: lineside certs join".to_owned()),
     }
 }
 
@@ -53,7 +53,7 @@ impl JoinArgs {
             Format::Json => output::json(&member)?,
             Format::Table => {
                 let member::Membership { name, node, cluster, is_new } = &member;
-                let how = if *is_new { "is a member of" } else { "was a member already of" };
+                let how = if *is_new { "is a member of" } else { "was already a member of" };
                 output::data(format_args!("{name} ({}) {how} cluster {}\n", node.short(), cluster.short()))?;
                 let command = if roles.node { "up" } else { "gateway" };
                 output::note(format_args!(

@@ -32,11 +32,11 @@ const METHODS: [&str; 3] = [method::INFER, method::MODELS_LIST, method::MODELS_G
 /// `lineside keys …`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeysCommand {
-    /// Print a new API key, once: it is kept nowhere
+    /// Create an API key and print it once; only its hash is stored
     Create(CreateArgs),
-    /// List the API keys, and what each may do
+    /// List the API keys and their permissions
     List(ListArgs),
-    /// Take an API key back: within seconds no gateway accepts it
+    /// Revoke an API key; all gateways reject it within seconds
     Revoke(WithFormat<RevokeArgs>),
 }
 
@@ -45,23 +45,23 @@ pub(crate) enum KeysCommand {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     ca: AuthorityArgs,
-    /// Whose key it is, for people: a machine or a program
+    /// The key's name, such as the machine or program that uses it
     #[arg(long)]
     name: String,
-    /// A model that it may use, or a pattern such as 'defect*'; may be given several times [default: all]
+    /// A model that it may use, or a pattern such as 'defect*'; repeatable [default: all]
     #[arg(long, value_name = "MODEL")]
     model: Vec<String>,
-    /// A method that it may use, or a pattern such as 'models.*'; may be given several times [default: infer,
-    /// models.list and models.get]
+    /// A method that it may use, or a pattern such as 'models.*'; repeatable [default: infer, models.list and
+    /// models.get]
     #[arg(long, value_name = "METHOD", value_parser = known_method)]
     method: Vec<String>,
-    /// How long it can be used: 12h, 90d, or never, which is until it is revoked [default: 365d]
+    /// When it expires: 12h, 90d or never [default: 365d]
     #[arg(long, value_name = "TIME", value_parser = lifetime)]
     expires: Option<Lifetime>,
-    /// Requests per second, in the place of the gateway's own limit (gateway.rate_per_second)
+    /// Requests per second, instead of gateway.rate_per_second
     #[arg(long, value_name = "N")]
     rate: Option<NonZeroU32>,
-    /// Requests at once, with --rate [default: a second's worth]
+    /// Burst size, with --rate [default: one second's worth]
     #[arg(long, value_name = "N", requires = "rate")]
     burst: Option<NonZeroU32>,
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub(crate) struct ListArgs {
 /// `lineside keys revoke`.
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
-    /// The key's id, its beginning, or its name, see `lineside keys list`; or the whole key
+    /// The key's id, id prefix or name from `lineside keys list`, or the key itself
     #[arg(value_name = "ID|NAME")]
     what: String,
     #[command(flatten)]
@@ -131,7 +131,7 @@ impl CreateArgs {
     }
 
     fn create(self) -> Result<(NewKey, LocalAuthority), Failure> {
-        let what = "cannot make an API key";
+        let what = "cannot create an API key";
         let or = |given: Vec<String>, default: &[&str]| {
             if given.is_empty() { default.iter().map(|text| (*text).to_owned()).collect() } else { given }
         };
@@ -164,13 +164,13 @@ impl NewKey {
         let id = self.id.parse::<ApiKeyId>().ok();
         let taken_back = id.is_some_and(|id| ca.authority.revoke_key(id, ca.now).is_ok());
         let remedy = if taken_back {
-            "it was taken back, as nobody has it: make another one".to_owned()
+            "it was revoked, because no one has it: create another one".to_owned()
         } else {
-            format!("nobody has it: lineside keys revoke {}{}", self.id, ca.config.data_dir_flag())
+            format!("no one has it: lineside keys revoke {}{}", self.id, ca.config.data_dir_flag())
         };
         Failure::new(
             Exit::Failure,
-            "the API key was made and could not be written",
+            "the API key was created but could not be written",
             format!("{error:#}"),
             remedy,
         )
@@ -185,9 +185,9 @@ impl NewKey {
             None => "until it is revoked".to_owned(),
         };
         format!(
-            "\nThis is the key of {name:?}. It is shown this once; only its hash is kept.\nIt may call {}, with the models {}, \
-             {ends}.\nTo try it:       curl -H \"X-Api-Key: $KEY\" {gateway_url}/v1/models\nTo take it back: lineside keys revoke \
-             {id}{flag}",
+            "\nThis is the key of {name:?}. It is shown only once; only its hash is stored.\nIt may call {}, \
+             with the models {}, {ends}.\nTo try it:    curl -H \"X-Api-Key: $KEY\" \
+             {gateway_url}/v1/models\nTo revoke it: lineside keys revoke {id}{flag}",
             methods.join(", "),
             models.join(", "),
         )
@@ -260,25 +260,25 @@ impl RevokeArgs {
     fn run(self, format: Format) -> Outcome {
         let (row, ca) = self.revoke()?;
         format.write(format_args!("revoked {} ({})\n", row.id, row.name), &row)?;
-        let exit = ca.confirm("gateways take the key");
+        let exit = ca.confirm("gateways accept the key");
         if exit == Exit::Ok && ca.is_published() {
             output::note(
-                "\nThe member that runs here no longer takes it, and tells the others: within five seconds no gateway that it \
-                 reaches does.",
+                "\nThe local member now rejects it and tells the others: within five seconds, so does every \
+                 gateway that it reaches.",
             );
         }
         Ok(exit)
     }
 
     fn revoke(self) -> Result<(ApiKeyRow, LocalAuthority), Failure> {
-        let what = "cannot take the API key back";
+        let what = "cannot revoke the API key";
         let ca = self.ca.open(what)?;
         let fail = |error| unusable_authority(what, &error);
         let rows = ca.authority.keys(ca.now).map_err(fail)?;
         let row = select(&rows, &meant(&self.what))?;
         match ca.authority.revoke_key(row.id, ca.now).map_err(fail)? {
             Some(row) => Ok((row, ca)),
-            None => Err(Failure::new(Exit::Failure, what, "it was taken back just now", "")),
+            None => Err(Failure::new(Exit::Failure, what, "it has just been revoked", "")),
         }
     }
 }
@@ -308,18 +308,18 @@ fn select<'a>(rows: &'a [ApiKeyRow], wanted: &str) -> Result<&'a ApiKeyRow, Fail
         [] => Err(Failure::new(
             Exit::Failure,
             format!("there is no API key {wanted:?}"),
-            "no key that is live or expired has this name, or an id that begins so",
+            "no live or expired key has this name or id prefix",
             "`lineside keys list` shows them",
         )),
         _ => {
             let each = |row: &&ApiKeyRow| format!("{} ({}, {})", row.id, row.name, state(row.state));
             let described: Vec<_> = found.iter().map(each).collect();
-            let what = format!("{wanted:?} can be {} API keys", found.len());
+            let what = format!("{wanted:?} matches {} API keys", found.len());
             Err(Failure::new(
                 Exit::Failure,
                 what,
                 output::first(&described),
-                "revoke each by its id, or the beginning of it",
+                "revoke each by its id or id prefix",
             ))
         }
     }
@@ -349,7 +349,7 @@ fn lifetime(text: &str) -> Result<Lifetime, String> {
     let time = days(text).or_else(|| read_time(text)).filter(|time| allowed.contains(time));
     time.map(|time| Lifetime(Some(time))).ok_or_else(|| {
         let most = API_KEY_LIFETIME_MAX.as_secs() / DAY.as_secs();
-        format!("write a time from 1s to {most}d, such as 90d, or never")
+        format!("expected a duration from 1s to {most}d, such as 90d, or never")
     })
 }
 
@@ -429,7 +429,7 @@ mod tests {
         assert_eq!(revoke(&one.key).unwrap(), one.id);
         let (_, _) = order(&machine, "press-7").create().unwrap();
         let (_, _) = order(&machine, "press-7").create().unwrap();
-        assert!(revoke("press-7").unwrap_err().text().contains("can be 2 API keys"));
+        assert!(revoke("press-7").unwrap_err().text().contains("matches 2 API keys"));
     }
 
     #[test]
@@ -437,7 +437,7 @@ mod tests {
         let machine = TestMachine::founded("press");
         let (created, ca) = order(&machine, "press-7").create().unwrap();
         let told = created.not_printed(&anyhow::anyhow!("no space left"), &ca).text();
-        assert!(told.contains("no space left") && told.contains("taken back"), "{told}");
+        assert!(told.contains("no space left") && told.contains("was revoked"), "{told}");
         assert!(!told.contains(&created.key));
         let rows = ca.authority.keys(ca.now).unwrap();
         assert_eq!(rows.iter().map(|row| row.state).collect::<Vec<_>>(), [ApiKeyState::Revoked]);
@@ -453,7 +453,7 @@ mod tests {
         assert_eq!(select(&rows, "press").unwrap().id, ApiKeyId([0x1a; 8]));
         assert_eq!(select(&rows, "1a").unwrap().name, "1a", "a name outranks an id");
         assert_eq!(select(&rows, "1a1a").unwrap().name, "press");
-        assert!(select(&rows, "1").unwrap_err().text().contains("can be 2 API keys"));
+        assert!(select(&rows, "1").unwrap_err().text().contains("matches 2 API keys"));
         for nothing in ["", "1b", "ff"] {
             assert!(select(&rows, nothing).is_err(), "{nothing}");
         }

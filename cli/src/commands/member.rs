@@ -23,29 +23,28 @@ use banner::StartupBanner;
 struct MemberArgs {
     #[command(flatten)]
     settings: SettingsArgs,
-    /// The member's name for people [default: the host's name]
+    /// The member's name [default: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// Where to listen for members, UDP [default: 0.0.0.0:7443]
+    /// The UDP address for traffic between members [default: 0.0.0.0:7443]
     #[arg(long, value_name = "ADDR")]
     listen: Option<String>,
-    /// The address that the others are told [default: found out]
+    /// The address that other members connect to [default: detected]
     #[arg(long, value_name = "ADDR")]
     advertise: Option<String>,
-    /// A member to ask first; may be given several times
+    /// A member to contact at startup; repeatable
     #[arg(long, value_name = "ADDR")]
     seed: Vec<String>,
-    /// Do not look for members by mDNS
+    /// Do not discover members by mDNS
     #[arg(long)]
     no_mdns: bool,
-    /// Become a member of a running cluster, with a token from `lineside token create` there; once it is one, this is
-    /// not looked at
+    /// Join a cluster with a token from `lineside token create`; ignored once this machine is a member
     #[arg(long, value_name = "TOKEN")]
     join: Option<String>,
-    /// Fail when there is no identity, in the place of making a new cluster
+    /// Fail if there is no identity, instead of creating a cluster
     #[arg(long)]
     no_init: bool,
-    /// End when stdin does: for programs that start members and must not leave them behind
+    /// Exit when stdin closes, for programs that start members
     #[arg(long, hide = true)]
     exit_with_parent: bool,
 }
@@ -64,7 +63,7 @@ struct EngineArgs {
 /// Flags of a member that serves HTTP.
 #[derive(Clone, Debug, Args)]
 struct HttpArgs {
-    /// Where to serve HTTP, TCP [default: 0.0.0.0:8080]
+    /// The TCP address for HTTP and gRPC [default: 0.0.0.0:8080]
     #[arg(long, value_name = "ADDR")]
     http: Option<String>,
     /// Threads that serve HTTP [default: one per core; 1 for `up`]
@@ -170,7 +169,7 @@ impl MemberArgs {
             Ok(Shutdown::Restart) => Err(start_again()),
             Err(failure) if !is_taken && pushed.is_on_trial() && pushed.take_back().is_ok() => {
                 failure.print();
-                output::note("it starts again with the settings that it had before");
+                output::note("restarting with the previous settings");
                 Err(start_again())
             }
             Err(failure) => Err(failure),
@@ -198,7 +197,7 @@ fn start(
         Beginning::Usual => {}
         Beginning::OnTrial => tracing::info!("new settings are on trial"),
         Beginning::TakenBack => {
-            tracing::error!("the last start, with new settings, did not end well: the old ones are back");
+            tracing::error!("the last start, with new settings, failed: they were rolled back");
         }
     }
     let options = RunOptions {
@@ -222,7 +221,7 @@ fn start_again() -> Failure {
     let program = std::env::current_exe().ok().filter(|program| program.exists());
     let program = program.unwrap_or_else(|| "/proc/self/exe".into());
     let error = Command::new(program).arg0(name).args(arguments).exec();
-    Failure::new(Exit::Failure, "the member cannot start again", error, "start it by hand")
+    Failure::new(Exit::Failure, "the member cannot restart", error, "start it manually")
 }
 
 /// Tells the person at the terminal what to do next.

@@ -25,7 +25,7 @@ const CLEAR_SCREEN: &str = "\u{1b}[H\u{1b}[2J";
 pub(crate) struct MembersArgs {
     #[command(flatten)]
     connect: ConnectArgs,
-    /// Show the list again whenever it changes, until ctrl-C
+    /// Print the list again whenever it changes, until Ctrl-C
     #[arg(short, long)]
     watch: bool,
     #[command(flatten)]
@@ -60,7 +60,7 @@ async fn follow(client: &Client, output: Format) -> Outcome {
         let list = match told {
             Ok(list) => list,
             Err(error) => {
-                output::note(format_args!("nobody tells the members now, trying again: {error}"));
+                output::note(format_args!("cannot get the member list, retrying: {error}"));
                 continue;
             }
         };

@@ -27,9 +27,9 @@ pub(crate) use list::specs;
 pub(crate) struct ModelsArgs {
     #[command(subcommand)]
     action: Option<Action>,
-    /// Only this model, with all that its nodes say of it
+    /// Only this model, with the details from each node
     name: Option<ModelName>,
-    /// Show of every model what it takes and gives, and how each node runs it
+    /// Show each model's inputs and outputs, and how each node runs it
     #[arg(short, long)]
     verbose: bool,
     #[command(flatten)]
@@ -40,29 +40,29 @@ pub(crate) struct ModelsArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Load a model, or load it anew, from each node's own repository
+    /// Load or reload a model from each node's repository
     Load(change::ChangeArgs),
     /// Unload a model; its files stay
     Unload(change::ChangeArgs),
-    /// Bring a model into the cluster: one member gets it, and the others copy it from there
+    /// Upload a model to one member, from which the others fetch it
     Push(push::PushArgs),
-    /// Write a model of the cluster to this machine
+    /// Download a model from the cluster
     Pull(pull::PullArgs),
-    /// Put the previous version of a model back into service; nothing is deleted
+    /// Serve the previous version of a model again; nothing is deleted
     Rollback(versions::RollbackArgs),
     /// Show the versions of a model, and who changed what
     History(versions::HistoryArgs),
     /// Remove versions of a model from the cluster; an older one in a repository serves again, unless --all is given
     Rm(versions::RemoveArgs),
-    /// Bring back a model that was removed
+    /// Restore a removed model
     Restore(versions::VersionArgs),
-    /// Sign a model with the authority's key, for nodes that serve only signed ones (node.signed_only)
+    /// Sign a model with the CA key, for nodes with node.signed_only
     Sign(sign::SignArgs),
-    /// Show which member has which version, and what is being copied
+    /// Show each member's replicas and the running transfers
     Copies(copies::CopiesArgs),
-    /// Look at a model repository, without a cluster: what would serve from it, with what, and why the rest would not
+    /// Validate a model repository without a cluster
     Check(check::CheckArgs),
-    /// Show a model's settings file with every key, its default and what it means
+    /// Print a sample model.toml with every key and its default
     Settings,
 }
 

@@ -21,8 +21,7 @@ const ONLY_LINE: &str = "write the passphrase into it as its only line";
 /// The flag of every command that uses the authority's key.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct PassphraseArgs {
-    /// A file with the passphrase of the authority's key, readable by its owner only [default: the setting
-    /// certs.passphrase_file, else it is asked for]
+    /// A file with the CA key's passphrase, readable only by its owner [default: certs.passphrase_file, else a prompt]
     #[arg(long, value_name = "FILE")]
     pub(crate) passphrase_file: Option<PathBuf>,
 }
@@ -32,7 +31,7 @@ impl PassphraseArgs {
     pub(crate) fn present(&self, config: &Config) -> Result<Zeroizing<String>, Failure> {
         match self.file(config) {
             Some(file) => of_file(file),
-            None => ask("Passphrase of the authority's key: "),
+            None => ask("Passphrase of the CA key: "),
         }
     }
 
@@ -50,25 +49,16 @@ impl PassphraseArgs {
 /// A new passphrase from a file, else from the terminal, twice.
 pub(crate) fn fresh(file: Option<&Path>) -> Result<Zeroizing<String>, Failure> {
     let Some(file) = file else {
-        let passphrase = ask("New passphrase of the authority's key: ")?;
-        return if *passphrase == *ask("The same again: ")? {
+        let passphrase = ask("New passphrase of the CA key: ")?;
+        return if *passphrase == *ask("Repeat it: ")? {
             Ok(passphrase)
         } else {
-            Err(Failure::new(
-                Exit::Failure,
-                "no passphrase was set",
-                "the two that were typed differ",
-                "try again",
-            ))
+            Err(Failure::new(Exit::Failure, "no passphrase was set", "the two entries differ", "try again"))
         };
     };
     let passphrase = of_file(file)?;
     if passphrase.contains('\n') {
-        return Err(unusable(
-            file,
-            "it has several lines, and nobody could type them where it is asked for",
-            ONLY_LINE,
-        ));
+        return Err(unusable(file, "it has several lines, which cannot be typed at a prompt", ONLY_LINE));
     }
     Ok(passphrase)
 }
@@ -78,7 +68,7 @@ fn of_file(file: &Path) -> Result<Zeroizing<String>, Failure> {
     read_passphrase(file).map_err(|error| {
         let remedy = match &error {
             PassphraseFileError::Unreadable(_) => {
-                "name a file that is there and can be read with --passphrase-file or certs.passphrase_file"
+                "name an existing, readable file with --passphrase-file or certs.passphrase_file"
             }
             // It says what to do itself.
             PassphraseFileError::Unsafe(_) => "",
@@ -99,10 +89,10 @@ fn ask(prompt: &str) -> Result<Zeroizing<String>, Failure> {
     let typed = rpassword::prompt_password(prompt).map(Zeroizing::new).map_err(|error| {
         Failure::new(
             Exit::Failure,
-            "the passphrase of the authority's key is needed, and cannot be asked for",
+            "the passphrase of the CA key is needed, and cannot be prompted for",
             format!("there is no terminal ({error})"),
-            "write it into a file with mode 0600, and name that with --passphrase-file, the setting \
-             certs.passphrase_file, or, for a new one in the place of another, --new-passphrase-file",
+            "write it to a file with mode 0600, and name that with --passphrase-file, certs.passphrase_file \
+             or, to replace a passphrase, --new-passphrase-file",
         )
     })?;
     if typed.is_empty() {

@@ -17,9 +17,9 @@ use crate::{
 /// `lineside ping`.
 #[derive(Debug, Args)]
 pub(crate) struct PingArgs {
-    /// The member: its name or the beginning of its id [default: all that have not left]
+    /// The member's name or id prefix [default: all that have not left]
     node: Option<String>,
-    /// How many round trips are measured
+    /// Number of round trips
     #[arg(short, long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     count: u32,
     #[command(flatten)]

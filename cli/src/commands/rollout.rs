@@ -25,11 +25,11 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 /// `lineside rollout`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RolloutCommand {
-    /// Show how far new versions are on each node, and how they do
+    /// Show the progress and results of canaries on each node
     Status(StatusArgs),
-    /// Have the new version take over now, also one that went back
+    /// Promote the new version now, even if it was rolled back
     Promote(OrderArgs),
-    /// Have the version before serve again
+    /// Roll back to the previous version
     Abort(OrderArgs),
 }
 
@@ -92,9 +92,7 @@ impl RolloutCommand {
             match format.output {
                 Format::Json => output::json(&rollouts)?,
                 Format::Table if rollouts.is_empty() => {
-                    output::note(
-                        "no new version proves itself: `rollout` in a model's settings has it do so",
-                    );
+                    output::note("no canary is running: `rollout` in a model's settings enables canaries");
                 }
                 Format::Table => output::data(table(&rollouts))?,
             }
@@ -135,7 +133,7 @@ async fn ask(
     }
     match refused {
         Some(AskError::Refused { fault, .. }) if !is_taken && fault.code == FaultCode::ModelNotFound => {
-            let remedy = "`lineside rollout status` lists the new versions that prove themselves";
+            let remedy = "`lineside rollout status` lists the canaries";
             Err(Failure::new(Exit::Failure, "nothing was changed", fault.message, remedy))
         }
         Some(error) if !is_taken => Err(not_answered(&error)),

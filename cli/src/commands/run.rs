@@ -34,24 +34,24 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 pub(crate) struct RunArgs {
     /// The model's name [default: the only language model of the cluster]
     model: Option<String>,
-    /// The question; without one, what comes from a pipe, or on a terminal a conversation
+    /// The prompt [default: read from stdin, or an interactive chat on a terminal]
     prompt: Option<String>,
     /// Only this version [default: the latest that serves]
     #[arg(long = "version", id = "model_version", value_name = "N")]
     version: Option<ModelVersion>,
-    /// What the model is told before the conversation
+    /// The system prompt
     #[arg(long, value_name = "TEXT")]
     system: Option<String>,
-    /// Most tokens of an answer [default: as many as the node has room for]
+    /// Maximum tokens per response [default: as many as the node allows]
     #[arg(long, value_name = "N")]
     max_tokens: Option<u32>,
-    /// 0 always takes the likeliest token; more makes answers more varied [default: the model's own]
+    /// Sampling temperature; 0 always picks the most likely token [default: the model's own]
     #[arg(long, value_name = "NUMBER")]
     temperature: Option<f32>,
-    /// The same seed gives the same answer again
+    /// Random seed; the same seed gives the same response
     #[arg(long, value_name = "N")]
     seed: Option<u64>,
-    /// Have the model go on with the text as it is, in the place of answering it
+    /// Continue the text as it is, without the chat template
     #[arg(long, conflicts_with = "system")]
     raw: bool,
     #[command(flatten)]
@@ -64,7 +64,7 @@ pub(crate) struct RunArgs {
 const EXAMPLES: &str = "\
 Examples:
   lineside run smollm2 \"Why do bearings wear?\"
-  lineside run smollm2                            a conversation; ctrl-D ends it, ctrl-C an answer
+  lineside run smollm2                            a chat; Ctrl-D ends it, Ctrl-C stops a response
   lineside run smollm2 < question.txt";
 
 /// What is asked for again and again.
@@ -117,12 +117,7 @@ fn piped() -> Result<String, Failure> {
     let mut text = String::new();
     let read = io::stdin().lock().take(QUESTION_BYTES_MAX + 1).read_to_string(&mut text);
     let unread = |why: String| {
-        Failure::new(
-            Exit::Usage,
-            "there is no question",
-            why,
-            "write it behind the model's name, or pipe a text in",
-        )
+        Failure::new(Exit::Usage, "there is no prompt", why, "pass it after the model's name, or on stdin")
     };
     match read {
         Err(error) => Err(unread(format!("stdin cannot be read: {error}"))),
@@ -247,7 +242,10 @@ impl Asking {
 
     /// Asks for questions until there are no more.
     async fn talk(&self, client: &Client, system: Option<ChatMessage>) -> Outcome {
-        output::note(format_args!("{} answers. Ctrl-D ends the conversation, ctrl-C an answer.", self.model));
+        output::note(format_args!(
+            "Chatting with {}. Ctrl-D ends the chat, Ctrl-C stops a response.",
+            self.model
+        ));
         let mut messages: Vec<_> = system.into_iter().collect();
         let mut lines = lines();
         loop {
@@ -288,12 +286,14 @@ impl Asking {
             CallError::UnknownModel { .. } | CallError::UnknownVersion { .. } => {
                 "`lineside models` lists the models"
             }
-            CallError::NoNode { .. } => "`lineside status` tells what is wrong",
+            CallError::NoNode { .. } => "`lineside status` shows what is wrong",
             CallError::AllBusy { .. } | CallError::Late { .. } => "try again, or add a node",
             CallError::Lost { .. } => "try again",
-            CallError::Refused { .. } => "`lineside models` tells which models write texts, and how long",
+            CallError::Refused { .. } => {
+                "`lineside models` shows the language models and their context lengths"
+            }
         };
-        Failure::new(Exit::Failure, format!("{} gave no answer", self.model), error, remedy)
+        Failure::new(Exit::Failure, format!("the request to {} failed", self.model), error, remedy)
     }
 }
 

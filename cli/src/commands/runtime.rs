@@ -16,19 +16,19 @@ use crate::{
 /// `lineside runtime …`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Runtime {
-    /// Get the library with this machine's pip, unless one is found
+    /// Download the library with pip, unless one is found
     Install(InstallArgs),
-    /// Show which library a member would load here, and where it was searched
+    /// Show which library a node would load, and the places searched
     Show(ShowArgs),
 }
 
 /// `lineside runtime install`.
 #[derive(Debug, Args)]
 pub(crate) struct InstallArgs {
-    /// Install into the cache also when a library is found elsewhere
+    /// Install into the cache even if a library is found elsewhere
     #[arg(long)]
     force: bool,
-    /// Install the library that computes with this execution provider; `cuda` brings `tensorrt`, too
+    /// Install the build for this execution provider; `cuda` includes `tensorrt`
     #[arg(long, value_enum, value_name = "NAME")]
     provider: Option<Provider>,
     #[command(flatten)]
@@ -80,8 +80,8 @@ impl Runtime {
 }
 
 /// What NVIDIA's part of the library loads at the start of a model.
-const NEEDS: &str = "for cuda it needs NVIDIA's driver, CUDA 13 and cuDNN 9 where the system's loader finds them; \
-                     a model uses it by `[execution] providers = [\"cuda\", \"cpu\"]`";
+const NEEDS: &str = "cuda needs NVIDIA's driver, CUDA 13 and cuDNN 9 on the library path; a model uses it with `[execution] \
+ providers = [\"cuda\", \"cpu\"]`";
 
 fn install(args: InstallArgs) -> Outcome {
     let (named, format) = args.library.read()?;
@@ -107,7 +107,7 @@ fn install(args: InstallArgs) -> Outcome {
         let did = if args.force { "the one in the cache is not used" } else { "nothing was installed" };
         output::note(format_args!("found: {}; {did}", found.origin));
     } else if !told {
-        output::note("it was already there");
+        output::note("it was already installed");
     }
     if build == Build::Cuda {
         output::note(NEEDS);

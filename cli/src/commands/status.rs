@@ -117,9 +117,9 @@ impl Status {
         let gateways: Vec<_> = self.gateways.iter().map(|gateway| format!("http://{gateway}")).collect();
         let gateways = if gateways.is_empty() { "none".to_owned() } else { gateways.join(", ") };
         let authorities = if self.authorities.is_empty() {
-            "nobody here has the authority's key".to_owned()
+            "no member has the CA key".to_owned()
         } else {
-            format!("the authority's key is on {}", self.authorities.join(", "))
+            format!("the CA key is on {}", self.authorities.join(", "))
         };
         let mut text = format!(
             "cluster  {} is {verdict}, says {}\nmembers  {alive} alive, {not_alive} not\nmodels   {models_ready} of \
@@ -161,7 +161,7 @@ mod tests {
         );
         assert!(
             text.ends_with(
-                "load     3 in flight, 4 slots\ngateways http://10.0.0.7:8080\ntrust    list 0, nobody here has the authority's key\n"
+                "load     3 in flight, 4 slots\ngateways http://10.0.0.7:8080\ntrust    list 0, no member has the CA key\n"
             ),
             "{text}"
         );

@@ -27,11 +27,11 @@ const TOKEN_MARK: &str = "ls1";
 /// `lineside token …`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Print a line that makes one machine a member: paste it there
+    /// Print a join command for one machine
     Create(CreateArgs),
     /// List tokens, and who used them
     List(ListArgs),
-    /// Take a token back that was not used yet
+    /// Revoke an unused token
     Revoke(WithFormat<RevokeArgs>),
 }
 
@@ -40,17 +40,16 @@ pub(crate) enum TokenCommand {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     ca: AuthorityArgs,
-    /// What the machine may be: node, gateway or client
+    /// The machine's role: node, gateway or client
     #[arg(long, default_value = "node", value_parser = role_that_joins)]
     role: Role,
-    /// The machine's name for people [default: it chooses one itself]
+    /// The machine's name [default: the machine chooses]
     #[arg(long)]
     name: Option<String>,
-    /// How long the token can be used, at most 24h [default: 15m]
+    /// When the token expires, at most 24h [default: 15m]
     #[arg(long, value_name = "TIME", value_parser = lifetime)]
     ttl: Option<Duration>,
-    /// Where the machine finds a member with the authority's key, HOST or HOST:PORT; may be given several times
-    /// [default: the addresses of the member on this machine]
+    /// The address of a CA host, HOST or HOST:PORT; repeatable [default: the local member's addresses]
     #[arg(long, value_name = "ADDR", value_parser = address)]
     address: Vec<String>,
     #[command(flatten)]
@@ -69,7 +68,7 @@ pub(crate) struct ListArgs {
 /// `lineside token revoke`.
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
-    /// The token's id, or its beginning, see `lineside token list`; or the whole token
+    /// The token's id or id prefix from `lineside token list`, or the token itself
     id: String,
     #[command(flatten)]
     ca: AuthorityArgs,
@@ -110,16 +109,16 @@ impl CreateArgs {
         }
         output::note(created.told(seconds(ca.now), &ca.config.data_dir_flag()));
         let until_then = if self_named {
-            "the token can be used only while one does, and its time runs"
+            "the token works only while one does, and still expires"
         } else {
-            "the token can be used only while one does, its time runs, and the address in it is the settings'"
+            "the token works only while one does, still expires, and has the address from the settings"
         };
         ca.warn(until_then);
         Ok(Exit::Ok)
     }
 
     fn create(self) -> Result<(NewToken, LocalAuthority), Failure> {
-        let what = "cannot make a token";
+        let what = "cannot create a token";
         let ca = self.ca.open(what)?;
         let addresses = addresses(self.address, &ca)?;
         let lifetime = self.ttl.unwrap_or(TOKEN_LIFETIME);
@@ -144,8 +143,8 @@ impl NewToken {
     fn told(&self, now: u64, flag: &str) -> String {
         let name = self.name.as_ref().map(|name| format!(" named {name:?}")).unwrap_or_default();
         let mut text = format!(
-            "\nPaste it on the machine that is to be a {}{name}.\nIt works once, until {} ({}); whoever has it can use \
-             it.\nTo take it back: lineside token revoke {}{flag}",
+            "\nRun it on the machine that is to be a {}{name}.\nIt works once, until {} ({}), for anyone who \
+             has it.\nTo revoke it: lineside token revoke {}{flag}",
             self.role,
             utc(self.expires),
             until(self.expires, now),
@@ -173,9 +172,9 @@ fn addresses(named: Vec<String>, ca: &LocalAuthority) -> Result<Vec<String>, Fai
     if found.is_empty() {
         Err(Failure::new(
             Exit::Failure,
-            "cannot make a token",
-            "it would not say where to join: this machine has no address that others reach, or its port is not known \
-             before the member runs",
+            "cannot create a token",
+            "it would have no address to join: this machine has none that others reach, or its port is not \
+             known before the member runs",
             "name the address with --address HOST:PORT",
         ))
     } else {
@@ -236,7 +235,7 @@ impl RevokeArgs {
     }
 
     fn revoke(self) -> Result<String, Failure> {
-        let what = "cannot take the token back";
+        let what = "cannot revoke the token";
         let ca = self.ca.open(what)?;
         let fail = |error| unusable_authority(what, &error);
         let rows = ca.authority.tokens(ca.now).map_err(fail)?;
@@ -268,29 +267,29 @@ fn select<'a>(rows: &'a [TokenRow], wanted: &str) -> Result<&'a TokenRow, Failur
         [] => Err(Failure::new(
             Exit::Failure,
             format!("there is no token {wanted:?}"),
-            "those that are over for a day are forgotten",
-            "`lineside token list` shows the ids; give one or its beginning",
+            "tokens are forgotten a day after they expire",
+            "`lineside token list` shows the ids; pass an id or id prefix",
         )),
         _ => {
             let ids: Vec<_> = found.iter().map(|row| row.id.to_string()).collect();
-            let what = format!("{wanted:?} can be {} tokens", ids.len());
-            Err(Failure::new(Exit::Failure, what, output::first(&ids), "give more of the id"))
+            let what = format!("{wanted:?} matches {} tokens", ids.len());
+            Err(Failure::new(Exit::Failure, what, output::first(&ids), "pass a longer id prefix"))
         }
     }
 }
 
 fn not_open(row: &TokenRow, flag: &str) -> Failure {
-    let what = format!("the token {} cannot be taken back", row.id);
+    let what = format!("the token {} cannot be revoked", row.id);
     let (why, remedy) = match (row.state, row.used_by) {
         (TokenState::Used, Some(node)) => (
             format!("the machine {node} has used it"),
-            format!("to shut that out: lineside certs revoke {node}{flag}"),
+            format!("to revoke that machine: lineside certs revoke {node}{flag}"),
         ),
         (TokenState::Used, None) | (TokenState::Open, _) => {
-            ("it was used just now".to_owned(), "`lineside certs issued` tells by whom".to_owned())
+            ("it was used just now".to_owned(), "`lineside certs issued` shows by whom".to_owned())
         }
-        (TokenState::Expired, _) => ("it has expired, and is of no use to anybody".to_owned(), String::new()),
-        (TokenState::Revoked, _) => ("it was taken back already".to_owned(), String::new()),
+        (TokenState::Expired, _) => ("it has already expired".to_owned(), String::new()),
+        (TokenState::Revoked, _) => ("it was already revoked".to_owned(), String::new()),
     };
     Failure::new(Exit::Failure, what, why, remedy)
 }
@@ -300,10 +299,9 @@ fn role_that_joins(text: &str) -> Result<Role, String> {
     match text.parse() {
         Ok(role @ (Role::Node | Role::Gateway | Role::Client)) => Ok(role),
         Ok(Role::Admin) => {
-            Err("no token makes an admin; on the machine with the authority's key: lineside certs admin"
-                .to_owned())
+            Err("a token cannot create an admin; on the CA host: lineside certs admin".to_owned())
         }
-        Err(_) => Err("write node, gateway or client".to_owned()),
+        Err(_) => Err("expected node, gateway or client".to_owned()),
     }
 }
 
@@ -311,7 +309,7 @@ fn lifetime(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=TOKEN_LIFETIME_MAX;
     read_time(text)
         .filter(|time| allowed.contains(time))
-        .ok_or_else(|| "write a time from 1s to 24h, 15m say".to_owned())
+        .ok_or_else(|| "expected a duration from 1s to 24h, such as 15m".to_owned())
 }
 
 fn address(text: &str) -> Result<String, String> {
@@ -368,14 +366,14 @@ mod tests {
 
         let revoke = || RevokeArgs { id: created.id[..4].to_owned(), ca: machine.ca() }.revoke();
         assert_eq!(revoke().unwrap(), created.id);
-        assert!(revoke().unwrap_err().text().contains("taken back already"));
+        assert!(revoke().unwrap_err().text().contains("already revoked"));
     }
 
     #[test]
     fn a_token_is_meant_by_the_beginning_of_its_id() {
         let rows = [row(0x1a, TokenState::Open), row(0x1b, TokenState::Used), row(0x2c, TokenState::Expired)];
         assert_eq!(select(&rows, "2").unwrap().id, TokenId([0x2c; 8]));
-        assert!(select(&rows, "1").unwrap_err().text().contains("can be 2 tokens"));
+        assert!(select(&rows, "1").unwrap_err().text().contains("matches 2 tokens"));
         for nothing in ["", "ff"] {
             assert!(select(&rows, nothing).unwrap_err().text().contains("token list"));
         }
@@ -390,7 +388,7 @@ mod tests {
         assert_eq!([id("1a"), id("ls1.half.of.it"), id(&created.line)], ["1a", "ls1...", &created.id]);
         let revoke = |text: &str| RevokeArgs { id: text.to_owned(), ca: machine.ca() }.revoke();
         assert_eq!(revoke(&created.line).unwrap(), created.id);
-        assert!(revoke(&created.token).unwrap_err().text().contains("taken back already"));
+        assert!(revoke(&created.token).unwrap_err().text().contains("already revoked"));
     }
 
     #[test]

@@ -26,22 +26,22 @@ const RATE_MAX: u32 = 5_000;
 #[derive(Debug, Args)]
 #[command(after_help = ENDS)]
 pub(crate) struct TortureArgs {
-    /// How long there is load
+    /// Duration of the load, in minutes
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=i64::from(MINUTES_MAX)))]
     minutes: u32,
-    /// The same in seconds
+    /// Duration of the load, in seconds
     #[arg(long, value_name = "N", hide = true, conflicts_with = "minutes", value_parser = clap::value_parser!(u64).range(SECONDS[0]..=SECONDS[1]))]
     seconds: Option<u64>,
-    /// What decides over the faults: the same seed breaks the same things at the same times [default: drawn, and told]
+    /// Random seed; the same seed gives the same fault schedule [default: random, and printed]
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
-    /// Requests per second in calm, beside the sequences
+    /// Requests per second outside bursts, in addition to the sequences
     #[arg(long, value_name = "N", default_value_t = 250, value_parser = clap::value_parser!(u32).range(1..=i64::from(RATE_MAX)))]
     rate: u32,
     /// The ONNX Runtime library [default: searched for, and installed if there is none]
     #[arg(long, value_name = "PATH")]
     onnxruntime: Option<PathBuf>,
-    /// Leave logs and data on disk, as after a run that was not clean
+    /// Keep logs and data on disk, as after a failed run
     #[arg(long, action = ArgAction::SetTrue)]
     keep: bool,
     /// Write the report as one JSON object
@@ -51,14 +51,14 @@ pub(crate) struct TortureArgs {
 
 /// Below the help text.
 const ENDS: &str = "\
-Starts four nodes and two gateways on this machine, each behind a network that can be spoilt, sends them requests by \
-HTTP, JSON-RPC and QUIC, and breaks up to two things at a time: members are killed, stopped, restarted, cordoned; links \
-are cut, lossy, slow, or pass one way only; load triples; callers hang up. Two nodes and a gateway always stay whole. \
-Meanwhile a language model writes texts, jobs are copied to three of the nodes, and versions of a model are pushed, \
-removed and rolled back. Every answer is checked.
+Starts four nodes and two gateways on this machine, each behind a network relay, sends them requests over HTTP, \
+JSON-RPC and QUIC, and injects up to two faults at a time: members are killed, paused, restarted or cordoned; links \
+are cut, lossy, slow or one-way; load triples; clients disconnect. Two nodes and a gateway always stay intact. \
+Meanwhile a language model generates text, jobs are replicated to three nodes, and model versions are pushed, removed \
+and rolled back. Every response is verified.
 
-The report goes to stdout, progress to stderr. Exit code 1 if a request was lost, ran twice, had a wrong answer, or \
-ended with an error that must not be. The schedule is the seed's; how the processes' own times fall is not.";
+The report goes to stdout, progress to stderr. Exits with 1 if a request was lost, ran twice, got a wrong response or \
+failed with an unexpected error. The seed fixes the schedule, but not process timing.";
 
 /// Runs the torture. The exit code says whether the cluster kept its promises.
 pub(crate) fn run(args: TortureArgs) -> Outcome {
@@ -69,7 +69,7 @@ pub(crate) fn run(args: TortureArgs) -> Outcome {
     match find_server_program(None) {
         Ok(server) => programs.nats_server = Some(server),
         Err(error) => {
-            progress.stage(format_args!("jobs are not copied to other machines: {error} ({})", error.why()));
+            progress.stage(format_args!("jobs are not replicated: {error} ({})", error.why()));
         }
     }
     let report = torture::run(&Options { length, seed, rate, keep }, programs, progress)?;

@@ -16,9 +16,10 @@ impl TrialArgs {
             Ok(()) => Ok(Exit::Ok),
             Err(error) => Err(Failure::new(
                 Exit::Failure,
-                "no model was tried",
+                "no model was validated",
                 error,
-                "nodes run this command with their order on its standard input; put the model into a repository instead",
+                "nodes run this command with a request on its standard input; put the model into a \
+                 repository instead",
             )),
         }
     }

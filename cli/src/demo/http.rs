@@ -22,7 +22,7 @@ pub(super) async fn infer(
     if answered.status != 200 {
         bail!("{}: {}", answered.status, answered.text());
     }
-    let node = answered.header(header::NODE).context("the answer names no node")?.to_owned();
+    let node = answered.header(header::NODE).context("the response names no node")?.to_owned();
     let attempts = answered.header(header::ATTEMPTS).and_then(|attempts| attempts.parse().ok()).unwrap_or(1);
     Ok(Reply { answer: answer(sample, &answered.body)?, node, attempts })
 }
@@ -60,9 +60,9 @@ fn answer(sample: &Sample, body: &[u8]) -> anyhow::Result<Answer> {
         data: serde_json::Value,
     }
     let InferResponse { outputs } =
-        serde_json::from_slice(body).context("the answer is not what was agreed")?;
+        serde_json::from_slice(body).context("the response has an unexpected format")?;
     let output = outputs.into_iter().find(|output| output.name == sample.output);
-    let data = output.with_context(|| format!("the answer has no {}", sample.output))?.data;
+    let data = output.with_context(|| format!("the response has no {}", sample.output))?.data;
     match sample.expected {
         Answer::Class(_) => {
             let probabilities: Vec<f32> = serde_json::from_value(data).context("probabilities")?;
@@ -70,7 +70,7 @@ fn answer(sample: &Sample, body: &[u8]) -> anyhow::Result<Answer> {
         }
         Answer::Anomalous(_) => match data.as_array().and_then(|data| data.first()?.as_bool()) {
             Some(anomalous) => Ok(Answer::Anomalous(anomalous)),
-            None => bail!("{} is no flag: {data}", sample.output),
+            None => bail!("{} is not a boolean: {data}", sample.output),
         },
     }
 }

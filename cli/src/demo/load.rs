@@ -138,7 +138,7 @@ impl Caller {
             let start = Instant::now();
             let result = timeout(DEADLINE, self.send(&shared, index)).await;
             let latency = start.elapsed();
-            match result.context("no answer within the deadline").flatten() {
+            match result.context("no response before the timeout").flatten() {
                 Ok(mut reply) => {
                     reply.node = shared.names.get(&reply.node).cloned().unwrap_or(reply.node);
                     shared.tally().answered(self.way.protocol(), sample, &reply, latency);

@@ -104,7 +104,7 @@ async fn show(cluster: &mut LocalCluster, options: &Options, progress: &mut Prog
     let client = client.or_fail(Exit::Failure, "the client library cannot connect", "")?;
     let load = Load::start(http, &client, cluster.home().names());
     let start = Instant::now();
-    progress.stage("pictures and vibration rows go in, by HTTP and by QUIC");
+    progress.stage("sending images and vibration data over HTTP and QUIC");
     let loss = lose_a_node(cluster, options, &load, progress).await?;
     let traffic = start.elapsed();
     let tally = load.finish().await;
@@ -131,14 +131,15 @@ async fn lose_a_node(
     watch(load, start + schedule.kill_at, progress).await;
     let answers = load.answers();
     let of_victim = load.answers_of(VICTIM);
-    progress.stage(format_args!("{answers} answers, {of_victim} of {VICTIM}: killing {VICTIM} with SIGKILL"));
+    progress
+        .stage(format_args!("{answers} responses, {of_victim} from {VICTIM}: killing {VICTIM} with SIGKILL"));
     cluster.kill(VICTIM).await;
     let killed = Instant::now();
     watch(load, start + schedule.restart_at, progress).await;
     let meanwhile = load.answers() - answers;
     let lost = load.lost();
     progress
-        .stage(format_args!("{meanwhile} answers without {VICTIM}, {lost} lost: starting {VICTIM} again"));
+        .stage(format_args!("{meanwhile} responses without {VICTIM}, {lost} lost: starting {VICTIM} again"));
     let before = load.answers_of(VICTIM);
     let away = killed.elapsed();
     let restart = Instant::now();
@@ -146,10 +147,10 @@ async fn lose_a_node(
     cluster.up(VICTIM).await?;
     while load.answers_of(VICTIM) == before {
         if restart.elapsed() >= BACK_WITHIN {
-            let why = format!("it runs, and was called by nobody for {BACK_WITHIN:?}");
+            let why = format!("it runs, but got no request for {BACK_WITHIN:?}");
             return Err(Failure::new(Exit::Failure, format!("{VICTIM} does not come back"), why, ""));
         }
-        progress.step(format_args!("{} answers, waiting for one of {VICTIM}", load.answers()));
+        progress.step(format_args!("{} responses, waiting for one from {VICTIM}", load.answers()));
         sleep(LOOK_EVERY).await;
     }
     let back_after = restart.elapsed();
@@ -161,7 +162,7 @@ async fn lose_a_node(
 /// Waits until a moment, and says how far the traffic is.
 async fn watch(load: &Load, until: Instant, progress: &mut Progress) {
     while Instant::now() < until {
-        progress.step(format_args!("{} answers, {} lost", load.answers(), load.lost()));
+        progress.step(format_args!("{} responses, {} lost", load.answers(), load.lost()));
         sleep_until(until.min(Instant::now() + STEP_EVERY)).await;
     }
 }
@@ -181,7 +182,7 @@ async fn report(
                 break list;
             }
             None if until <= Instant::now() => {
-                return Err(Failure::new(Exit::Failure, "the gateway does not tell its members", "", ""));
+                return Err(Failure::new(Exit::Failure, "the gateway does not list its members", "", ""));
             }
             Some(_) | None => sleep(LOOK_EVERY).await,
         }

@@ -233,7 +233,8 @@ impl Report {
         let requests = self.tally.requests();
         let answers = self.tally.answers();
         let mut text = format!(
-            "requests {requests}, answers {answers}, right {correct}, wrong {wrong}, lost {lost}, failovers {failovers}\n"
+            "requests {requests}, responses {answers}, correct {correct}, wrong {wrong}, lost {lost}, \
+             failovers {failovers}\n"
         );
         let Loss { node, away, back_after } = &self.loss;
         let away = away.as_secs_f64();
@@ -241,7 +242,8 @@ impl Report {
         let told = if self.is_clean() { "nothing was lost" } else { "THIS IS NOT AS IT SHOULD BE" };
         let _infallible = writeln!(
             text,
-            "{told}: {node} was killed, was away for {away:.1} s and answered again {back_after:.1} s after its start"
+            "{told}: {node} was killed, was away for {away:.1} s and responded again {back_after:.1} s after \
+             its start"
         );
         for reason in &self.tally.reasons {
             let _infallible = writeln!(text, "  {reason}");
@@ -263,9 +265,9 @@ impl fmt::Display for Places {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { http, gateway, ends, .. } = self;
         let head = if *ends {
-            "All of it ends now. Without --exit it stays until ctrl-C, for commands like these:"
+            "The demo exits now. Without --exit it runs until Ctrl-C, for commands like these:"
         } else {
-            "It stays until ctrl-C. To try:"
+            "It runs until Ctrl-C. To try:"
         };
         let program = quoted(&self.program);
         let client = quoted(&self.client);
@@ -277,7 +279,7 @@ impl fmt::Display for Places {
         writeln!(f, "  {program} members {access}")?;
         writeln!(f, "  {program} models {access}")?;
         writeln!(f, "  tail -f {}/*.log", quoted(&self.logs))?;
-        writeln!(f, "A cluster that stays, for other computers too: {program} up")
+        writeln!(f, "For a permanent cluster that other computers can reach: {program} up")
     }
 }
 
@@ -386,15 +388,15 @@ mod tests {
             "add                1        READY",
             "paint  127.0.0.1:7443   77        0      0.0",
             "weld   127.0.0.1:7443   77      200     66.7",
-            "requests 300, answers 300, right 300, wrong 0, lost 0, failovers 1",
-            "nothing was lost: weld was killed, was away for 2.0 s and answered again 2.1 s after its start",
-            "It stays until ctrl-C.",
+            "requests 300, responses 300, correct 300, wrong 0, lost 0, failovers 1",
+            "nothing was lost: weld was killed, was away for 2.0 s and responded again 2.1 s after its start",
+            "It runs until Ctrl-C.",
             "curl http://127.0.0.1:8080/v2/models/add/infer -d '{",
             "'/opt/line side/lineside' members --identity /tmp/demo/camera --connect 127.0.0.1:7444",
         ] {
             assert!(text.contains(part), "{part}\n{text}");
         }
-        assert!(report(true).to_string().contains("All of it ends now."));
+        assert!(report(true).to_string().contains("The demo exits now."));
     }
 
     #[test]

@@ -118,10 +118,7 @@ impl Tally {
             self.wrong += 1;
             let model = sample.model;
             let protocol = protocol.as_str();
-            self.reason(format!(
-                "{protocol} {model}: {:?} in the place of {:?}",
-                reply.answer, sample.expected
-            ));
+            self.reason(format!("{protocol} {model}: {:?} instead of {:?}", reply.answer, sample.expected));
         }
     }
 

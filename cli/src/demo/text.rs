@@ -26,11 +26,11 @@ pub(super) async fn show(cluster: &LocalCluster, progress: &mut Progress) {
     let folder = Path::new(FOLDER);
     // The last file that is written.
     if !folder.join("model.onnx").is_file() {
-        progress.stage("language models answer, too: docs/guides/language-models.md tells how to get one");
+        progress.stage("language models are supported too: see docs/guides/language-models.md");
         return;
     }
     if let Err(reason) = answer(cluster, folder, progress).await {
-        progress.stage(format_args!("{NAME} gave no answer: {reason}"));
+        progress.stage(format_args!("{NAME} gave no response: {reason}"));
     }
 }
 

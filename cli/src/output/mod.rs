@@ -18,17 +18,17 @@ pub(crate) use table::Table;
 /// How a command writes its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Table,
-    /// One JSON document; its keys stay.
+    /// One JSON document with stable keys.
     Json,
 }
 
 /// The choice of a format, for every command that lists.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct FormatArgs {
-    /// How the result is written
+    /// The output format
     #[arg(short, long = "output", value_enum, default_value_t, value_name = "FORMAT")]
     pub(crate) output: Format,
 }

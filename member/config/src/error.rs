@@ -94,11 +94,9 @@ impl Mistake {
     /// How it is mended.
     pub fn remedy(&self) -> String {
         match self {
-            Self::Unreadable { .. } => {
-                "name a file that can be read with --config, or leave it out".to_owned()
-            }
+            Self::Unreadable { .. } => "name a readable file with --config, or omit it".to_owned(),
             Self::Syntax { .. } => {
-                "mend the line; `lineside config show --default` is a valid file".to_owned()
+                "fix the line; `lineside config show --default` is a valid file".to_owned()
             }
             Self::UnknownKey { suggestion: Some(key), .. } => {
                 format!("did you mean {key}? `lineside config show --default` lists every key")

@@ -165,7 +165,7 @@ impl LoadedConfig {
     pub fn check_paths(&self) -> Result<(), InvalidConfig> {
         let Config { node, gateway, certs, .. } = &self.config;
         let models = node.models.as_ref().filter(|path| !path.is_dir());
-        let models = models.map(|path| ("node.models", format!("{} is no directory", path.display())));
+        let models = models.map(|path| ("node.models", format!("{} is not a directory", path.display())));
         let files = [
             ("node.onnxruntime", &node.onnxruntime),
             ("gateway.tls_certificate", &gateway.tls_certificate),
@@ -174,13 +174,13 @@ impl LoadedConfig {
         ];
         let files = files.into_iter().filter_map(|(key, path)| {
             let path = path.as_ref().filter(|path| !path.is_file())?;
-            Some((key, format!("{} is no file", path.display())))
+            Some((key, format!("{} is not a file", path.display())))
         });
         let mistakes = models.into_iter().chain(files).map(|(key, why)| Mistake::Conflict {
             place: self.origin(key).clone(),
             key,
             why,
-            remedy: "name one that is there, or leave the setting out",
+            remedy: "name one that exists, or remove the setting",
         });
         fail_on(mistakes.collect())
     }
@@ -432,7 +432,8 @@ impl Loading {
             self.conflict(&["gateway.tls_names"], why, "set gateway.tls to \"cluster\", or leave it out");
         }
         if tls == Tls::Off && tls_only {
-            let why = "plain HTTP is refused, and gateway.tls is \"off\": nobody could get in".to_owned();
+            let why =
+                "plain HTTP is rejected, and gateway.tls is \"off\": no client could connect".to_owned();
             self.conflict(&["gateway.tls_only", "gateway.tls"], why, "set gateway.tls, or leave it out");
         }
     }
@@ -450,13 +451,13 @@ impl Loading {
 
     fn check_jobs(&mut self) {
         if let Err((setting, why)) = self.config.jobs.check() {
-            self.conflict(&[setting], why, "mend the list, or leave it out");
+            self.conflict(&[setting], why, "fix the list, or remove it");
         }
     }
 
     fn check_brokers(&mut self) {
         if !self.config.jobs.enabled && !self.config.brokers.is_empty() {
-            let why = "what comes from there becomes a job, and jobs.enabled is false".to_owned();
+            let why = "their messages become jobs, and jobs.enabled is false".to_owned();
             self.conflict(&[brokers::SECTION], why, "set jobs.enabled to true, or leave these tables out");
         }
     }
@@ -507,7 +508,7 @@ pub(super) fn raw_spanned(value: &Spanned<DeValue<'_>>) -> Raw {
         DeValue::String(text) => Raw::Text(text.to_string()),
         DeValue::Boolean(flag) => Raw::Bool(*flag),
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
-            .map_or(Raw::Other("a whole number beyond 64 bits"), Raw::Integer),
+            .map_or(Raw::Other("an integer beyond 64 bits"), Raw::Integer),
         DeValue::Float(_) => Raw::Other("a number with a fraction"),
         DeValue::Datetime(_) => Raw::Other("a date"),
         DeValue::Table(_) => Raw::Other("a table"),
@@ -515,7 +516,7 @@ pub(super) fn raw_spanned(value: &Spanned<DeValue<'_>>) -> Raw {
             let texts = entries.iter().map(|entry| entry.get_ref().as_str().map(str::to_owned));
             texts
                 .collect::<Option<Vec<_>>>()
-                .map_or(Raw::Other("a list of other things than text"), Raw::List)
+                .map_or(Raw::Other("a list of values other than strings"), Raw::List)
         }
     }
 }

@@ -12,15 +12,15 @@ use super::{
 
 /// The head of every file that is written.
 const HEAD: &str = "\
-# Settings of a Lineside member. Everything here is optional; what is shown is the default.
-# An environment variable wins over this file (gateway.deadline is LINESIDE__GATEWAY__DEADLINE), a flag over both.
-# Times are written 250ms, 5s, 2m, 1h; sizes 512B, 64KiB, 64MiB, 1GiB. Unknown keys are refused.
-# `lineside config check FILE` finds mistakes; `lineside config show --origin` tells where each value comes from.
+# Settings of a Lineside member. Every key is optional, and the value shown is the default.
+# An environment variable overrides this file (gateway.deadline is LINESIDE__GATEWAY__DEADLINE), and a flag both.
+# Durations look like 250ms, 5s, 2m or 1h, and sizes like 512B, 64KiB, 64MiB or 1GiB. Unknown keys are rejected.
+# `lineside config check FILE` finds errors; `lineside config show --origin` shows where each value comes from.
 ";
 
 /// What stands before the keys of `[[brokers]]` where there is none.
 const BROKERS: &str = "\
-# One table for each watched folder and broker that requests come from. None is the default; these are the keys:
+# One section for each watched folder or broker. By default there is none. These are the keys:
 # [[brokers]]
 ";
 

@@ -206,9 +206,9 @@ fn settings_of_models_that_do_nothing_are_conflicts() {
 fn paths_that_are_not_there_are_found_before_the_start() {
     let loaded = from_text("[node]\nmodels = \"/no/such/place\"").unwrap();
     let error = loaded.check_paths().unwrap_err();
-    assert_eq!(error.mistakes[0].why(), "/no/such/place is no directory");
+    assert_eq!(error.mistakes[0].why(), "/no/such/place is not a directory");
     let loaded = from_text("[certs]\npassphrase_file = \"/no/such/file\"").unwrap();
-    assert_eq!(loaded.check_paths().unwrap_err().mistakes[0].why(), "/no/such/file is no file");
+    assert_eq!(loaded.check_paths().unwrap_err().mistakes[0].why(), "/no/such/file is not a file");
     let files = "tls = \"files\"\ntls_certificate = \"/no/such/cert\"\ntls_key = \"/no/such/key\"";
     let loaded = from_text(&format!("[gateway]\n{files}")).unwrap();
     assert_eq!(loaded.check_paths().unwrap_err().mistakes.len(), 2);

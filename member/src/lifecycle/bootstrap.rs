@@ -65,7 +65,7 @@ impl Bootstrap {
         match authority.create_token(&order, self.clock.now()) {
             Ok(token) => Some(token),
             Err(error) => {
-                tracing::warn!(%error, "no token could be made for a second machine: see `lineside token create`");
+                tracing::warn!(%error, "cannot create a token for a second machine: see `lineside token create`");
                 None
             }
         }
@@ -136,8 +136,8 @@ fn create_or_load(
         Ok((identity, true)) => Ok((identity, IdentityOrigin::Created)),
         Ok((identity, false)) => Ok((identity, IdentityOrigin::Existing)),
         Err(error @ IdentityError::Missing(_)) => {
-            let remedy = "get a line on the machine with the authority (`lineside token create`) and paste it here, or \
-                          leave out --no-init to make a cluster";
+            let remedy = "get a join command on the CA host (`lineside token create`) and run it here, or omit --no-init \
+             to create a cluster";
             Err(MemberError::new(FailureKind::Config, unusable_text(config), error, remedy))
         }
         Err(error) => Err(unusable(config, error)),
@@ -153,15 +153,15 @@ async fn join(config: &Config, roles: Roles, token: &Token) -> Result<Identity, 
         return Err(MemberError::new(
             FailureKind::Config,
             "cannot join another cluster from here",
-            format!("{} is the authority of a cluster that was made on this machine", authority.display()),
+            format!("{} is the CA of a cluster that was created on this machine", authority.display()),
             "name an empty directory with --data-dir, or move this one away; the token was not used",
         ));
     }
     tracing::info!(%role, addresses = ?token.addresses(), "joining a cluster");
     let issued = enrol(token, role, &config.name()).await.map_err(|failure| join_failure(&failure))?;
     let directory = data.join(IDENTITY_DIRECTORY);
-    let spent =
-        "free space or mend the directory, and make a new token (`lineside token create`): this one is used";
+    let spent = "free disk space or fix the directory, and create a new token (`lineside token create`): this one is \
+         used";
     // Before the identity: no power cut may leave a member that does not know that it lacks the pushed settings.
     mark_joining(&data, seeds(token).await).or_fail(
         FailureKind::Failed,
@@ -196,7 +196,7 @@ fn remember(state: &Path, token: &Token) {
     let kept = disk::make_private_subdirectory(state)
         .and_then(|()| disk::write_whole(&state.join(JOINED_FILE), hex(token.authority()).as_bytes(), 0o600));
     if let Err(error) = kept {
-        tracing::warn!(%error, "it cannot be kept which token this machine joined with");
+        tracing::warn!(%error, "cannot record which token this machine joined with");
     }
 }
 
@@ -216,12 +216,12 @@ fn check_same_cluster(config: &Config, identity: &Identity, token: &Token) -> Re
         FailureKind::Config,
         "cannot join another cluster from here",
         format!(
-            "{} holds an identity of the cluster {cluster}, and the token is another one's",
+            "{} holds an identity of the cluster {cluster}, and the token is for another cluster",
             data.display()
         ),
         format!(
-            "leave out --join to go on as a member of {}, or name an empty directory with --data-dir; an identity is never \
-             replaced, and the token was not used",
+            "omit --join to stay a member of {}, or name an empty directory with --data-dir; an identity is \
+             never replaced, and the token was not used",
             cluster.short()
         ),
     ))
@@ -239,8 +239,8 @@ fn check_role(config: &Config, roles: Roles, identity: &Identity) -> Result<(), 
     let role = wanted_role(roles);
     let why = format!("its certificate is for the role {}, and this needs {role}", identity.role());
     let remedy = format!(
-        "join in an empty data directory with a token for it: `lineside token create --role {role}` on the machine with \
-         the authority"
+        "join in an empty data directory with a token for it: `lineside token create --role {role}` on the \
+         CA host"
     );
     Err(MemberError::new(FailureKind::Config, unusable_text(config), why, remedy))
 }
@@ -260,18 +260,18 @@ fn renew_if_expired(
             match renew_own(&identity, authority, &directory, now) {
                 Ok(renewed) => {
                     tracing::warn!(
-                        "the certificate had expired while this member was off; its own authority renewed it"
+                        "the certificate had expired while this member was off; its own CA renewed it"
                     );
                     Ok(renewed)
                 }
                 Err(refused) => {
-                    tracing::error!(%error, reason = format!("{refused:#}"), "the authority here does not renew this member");
+                    tracing::error!(%error, reason = format!("{refused:#}"), "the local CA does not renew this member");
                     Ok(identity)
                 }
             }
         }
         (Err(error @ IdentityError::Expired { .. }), None) => {
-            tracing::warn!(%error, "the certificate ended while this member was off: it asks the others for a new one");
+            tracing::warn!(%error, "the certificate expired while this member was off: it asks the others for a new one");
             Ok(identity)
         }
         (Ok(()), _) => Ok(identity),

@@ -80,7 +80,7 @@ impl DrainSignal {
 pub(crate) fn is_cordoned(state: &Path) -> bool {
     let file = state.join(CORDON_FILE);
     let there = disk::is_there(&file).unwrap_or_else(|error| {
-        tracing::warn!(file = %file.display(), %error, "whether this member is cordoned cannot be read");
+        tracing::warn!(file = %file.display(), %error, "cannot read whether this member is cordoned");
         true
     });
     if there {
@@ -123,7 +123,7 @@ impl OperatorRpc {
                 method = call.method,
                 by,
                 reason = fault.message,
-                "an operator's order was refused"
+                "an operator's command was rejected"
             );
             call.reply.fail(&fault, None);
             return Served::Done;
@@ -171,7 +171,7 @@ impl OperatorRpc {
         match self.orders.try_send(order) {
             Ok(()) => Ok(Some(changed)),
             Err(_) => {
-                let text = "other orders to this member are still being carried out";
+                let text = "other commands to this member are still running";
                 Err(Fault::new(FaultCode::Busy, text).retry_after_ms(1_000))
             }
         }
@@ -196,7 +196,7 @@ fn makes_sense(asked: &str, local: &MemberState) -> Result<(), Fault> {
     let wrong = |text: String| Err(Fault::new(FaultCode::InvalidRequest, text));
     match asked {
         method::MEMBER_CORDON if local.role != Role::Node => wrong(format!(
-            "{} runs no models, so that there is no work to keep from it: take a gateway out of its load balancer, or end \
+            "{} runs no models, so it cannot be cordoned: take a gateway out of its load balancer, or stop \
              it with `lineside drain`",
             local.name
         )),
@@ -207,7 +207,7 @@ fn makes_sense(asked: &str, local: &MemberState) -> Result<(), Fault> {
 
 fn leaving(name: &str) -> Fault {
     let who = if name.is_empty() { "this member" } else { name };
-    let text = format!("{who} is leaving, which cannot be taken back: start it again when it has ended");
+    let text = format!("{who} is leaving, which cannot be undone: start it again when it has exited");
     Fault::new(FaultCode::InvalidRequest, text)
 }
 
@@ -256,9 +256,9 @@ fn keep(file: &Path, cordon: bool, by: &str) -> std::io::Result<()> {
 }
 
 fn not_kept(cordon: bool, error: &FileWorkError) -> Fault {
-    tracing::error!(cordoned = cordon, %error, "the next start will not know of this order");
+    tracing::error!(cordoned = cordon, %error, "the command was not saved for the next start");
     let now = if cordon { "no new work is taken now" } else { "work is taken again now" };
-    let text = format!("{now}, but a new start of this member will not know it: its disk says: {error}");
+    let text = format!("{now}, but this could not be saved and is lost at the next start: {error}");
     Fault::new(FaultCode::Internal, text)
 }
 

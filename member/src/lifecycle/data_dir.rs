@@ -48,7 +48,7 @@ pub(crate) fn lock(data: &Path) -> Result<DataDirLock, MemberError> {
         MemberError::new(exit, format!("cannot use the data directory {}", data.display()), error, remedy)
     };
     if disk::tighten_if_empty(data).map_err(cannot_use)? {
-        tracing::info!(directory = %data.display(), "the empty data directory was closed to other users (0700)");
+        tracing::info!(directory = %data.display(), "the empty data directory was restricted to its owner (0700)");
     }
     // Before anything is put there: whatever is wrong with it is wrong as it was found.
     if data.exists() {
@@ -59,7 +59,7 @@ pub(crate) fn lock(data: &Path) -> Result<DataDirLock, MemberError> {
         MemberError::new(
             FailureKind::Failed,
             format!("{} is in use", data.display()),
-            "another member runs with this data directory, and two with one identity would fight",
+            "another member runs with this data directory, and two cannot share an identity",
             "stop that one, or give this one a directory of its own with --data-dir",
         )
     })

@@ -25,7 +25,7 @@ pub(super) fn open(
 ) -> Result<Opened, MemberError> {
     let mdns = MdnsConfig { loopback: config.member.listen.ip().is_loopback() };
     let state_dir = state_directory(config);
-    let failed = format!("cannot count this start in {}", state_dir.display());
+    let failed = format!("cannot record this start in {}", state_dir.display());
     let discovery = DiscoveryConfig {
         cluster: identity.cluster(),
         pace: config.member.pace(),
@@ -36,7 +36,7 @@ pub(super) fn open(
     Discovery::open(discovery).or_fail(
         FailureKind::Failed,
         failed,
-        "free space, and look whether the files in it belong to this user",
+        "free disk space, and check that the files in it belong to this user",
     )
 }
 
@@ -55,6 +55,6 @@ pub(super) fn start(
         refusals: refusals.clone(),
     };
     let started = opened.start(MemberState::clone(&local.state()), Arc::new(carrier));
-    let discovery = started.or_fail(FailureKind::Failed, "cannot take part in the cluster", "")?;
+    let discovery = started.or_fail(FailureKind::Failed, "cannot join the cluster's gossip", "")?;
     Ok((discovery, dials))
 }

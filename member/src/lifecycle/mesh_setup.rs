@@ -38,7 +38,7 @@ pub(super) fn listen(
 pub(super) fn not_listening(error: &BindError) -> MemberError {
     let (why, remedy) = match error {
         BindError::Listen { address, source } if source.kind() == ErrorKind::AddrNotAvailable => (
-            format!("{} is no address of this machine", address.ip()),
+            format!("{} is not an address of this machine", address.ip()),
             "name one of its own with --listen, or 0.0.0.0",
         ),
         BindError::Listen { address, source } if source.kind() == ErrorKind::AddrInUse => (
@@ -70,7 +70,7 @@ mod tests {
         let address = ([10, 9, 9, 9], 7443).into();
         let told =
             |kind: ErrorKind| not_listening(&BindError::Listen { address, source: kind.into() }).to_string();
-        assert!(told(ErrorKind::AddrNotAvailable).contains("no address of this machine"));
+        assert!(told(ErrorKind::AddrNotAvailable).contains("not an address of this machine"));
         assert!(told(ErrorKind::AddrInUse).contains("another member"));
         assert!(told(ErrorKind::PermissionDenied).contains("cannot listen on 10.9.9.9:7443"));
     }

@@ -30,7 +30,7 @@ pub(crate) fn start_node(
         let models = config.models_dir();
         std::fs::create_dir_all(&models).or_fail(
             FailureKind::Failed,
-            format!("cannot make {}", models.display()),
+            format!("cannot create {}", models.display()),
             "",
         )?;
     }
@@ -77,7 +77,7 @@ fn control(node: &config::Node) -> ModelControl {
 pub fn trial(node: &config::Node) -> Result<ValidationConfig, MemberError> {
     let program = own_program().or_fail(
         FailureKind::Failed,
-        "cannot try models in a process of their own: this program's file is not found",
+        "cannot validate models in a separate process: this program's file is not found",
         "start it by its full path, or set node.trial to false",
     )?;
     Ok(ValidationConfig {

@@ -29,13 +29,13 @@ fn log_panic(info: &PanicHookInfo<'_>) {
         place,
         panic = message(info.payload()),
         count,
-        "a thread panicked, by a defect: what it did ends, and whatever depends on that"
+        "internal error: a thread panicked, and its work has stopped"
     );
 }
 
 fn message(payload: &(dyn Any + Send)) -> &str {
     let text = payload.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("it said nothing")
+    text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }
 
 #[cfg(test)]
@@ -46,6 +46,6 @@ mod tests {
     fn a_panic_is_told_in_its_own_words() {
         assert_eq!(message(&"plain"), "plain");
         assert_eq!(message(&String::from("made")), "made");
-        assert_eq!(message(&7), "it said nothing");
+        assert_eq!(message(&7), "no message");
     }
 }

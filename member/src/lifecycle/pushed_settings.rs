@@ -162,7 +162,8 @@ fn compare(source: &ConfigSource, started: &Config, has_gateway: bool, text: &st
     };
     let own: Vec<_> = OWN_KEYS.iter().filter(|key| is_written(key) || is_pushed(key)).collect();
     if !own.is_empty() {
-        let mistakes = own.iter().map(|key| format!("{key} is each machine's own: leave it out")).collect();
+        let mistakes =
+            own.iter().map(|key| format!("{key} is specific to each machine: remove it")).collect();
         return SettingsResult { mistakes, ..SettingsResult::default() };
     }
     let present = source.load().map_or_else(|_| started.clone(), |loaded| loaded.config);
@@ -238,7 +239,7 @@ mod tests {
         let started = source.load().expect("good").config;
         for (text, why) in [
             ("[gateway]\nburst = \"many\"\n", "burst"),
-            ("[member]\nname = \"press\"\n", "each machine's own"),
+            ("[member]\nname = \"press\"\n", "specific to each machine"),
             ("no settings", ""),
         ] {
             let result = compare(&source, &started, true, text);

@@ -46,12 +46,12 @@ impl RunningMember {
         tokio::select! {
             who = order => StopReason::Ordered(who),
             Some(gateway) = self.gateway.join_next() => match gateway {
-                Ok(Ok(())) => StopReason::Broken("the gateway closed by itself".to_owned()),
+                Ok(Ok(())) => StopReason::Broken("the gateway closed unexpectedly".to_owned()),
                 Ok(Err(error)) => StopReason::Broken(error.to_string()),
                 Err(error) => StopReason::Broken(error.to_string()),
             },
             Some(part) = self.background.join_next() => match part {
-                Ok(part) => StopReason::Broken(format!("{part} ended by a defect; see the log")),
+                Ok(part) => StopReason::Broken(format!("{part} stopped with an internal error; see the log")),
                 Err(error) => StopReason::Broken(error.to_string()),
             },
         }

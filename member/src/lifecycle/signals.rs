@@ -116,7 +116,7 @@ impl Signals {
             self.drain.send();
             tracing::info!(
                 order = who,
-                "leaving already, by member.drain; the same once more ends it at once"
+                "already draining by member.drain; another signal stops it immediately"
             );
         }
         self.signal().await

@@ -86,7 +86,7 @@ fn open_catalog(config: &Config, identity: &Identity) -> Option<Catalog> {
     match Catalog::open(config, identity.node(), memory) {
         Ok(catalog) => Some(catalog),
         Err(error) => {
-            tracing::warn!(%error, "the directory for copied models cannot be used: no models are shared");
+            tracing::warn!(%error, "the directory for model replicas cannot be used: model distribution is off");
             None
         }
     }

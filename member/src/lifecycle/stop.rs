@@ -49,7 +49,7 @@ pub(crate) async fn stop(
             tracing::info!(order = who, "leaving: what runs is finished, nothing new is taken");
         }
         StopReason::Broken(reason) => {
-            tracing::error!(reason, "this member cannot go on");
+            tracing::error!(reason, "this member cannot continue");
             order.send();
         }
     }
@@ -74,7 +74,7 @@ pub(crate) async fn stop(
         StopReason::Ordered(_) => Ok(Shutdown::Graceful),
         StopReason::Broken(reason) => Err(MemberError::new(
             FailureKind::Failed,
-            "this member cannot go on",
+            "this member cannot continue",
             reason,
             "start it again; see its log",
         )),
@@ -104,11 +104,11 @@ async fn leave(mut running: RunningMember) {
         node.finished(within).await
     };
     if !matches!(timeout(within, finished).await, Ok(true)) {
-        tracing::warn!(?within, "not everything that ran was finished in time");
+        tracing::warn!(?within, "not all running requests finished before the timeout");
     }
     let closed = timeout(SERVER_WITHIN, running.service.engine.close()).await;
     if closed.is_err() {
-        tracing::debug!("the server for copies of jobs did not end in time");
+        tracing::debug!("the job replication server did not stop in time");
     }
     running.background.abort_all();
     running.discovery.leave().await;

@@ -81,7 +81,7 @@ impl Watchdog {
         };
         let defects = match panic_hook::count() {
             0 => String::new(),
-            count => format!(", {count} defects: see the log"),
+            count => format!(", {count} internal errors: see the log"),
         };
         format!(
             "{what}. Cluster {}: {} members alive, {} of {} models ready{defects}",

@@ -229,7 +229,7 @@ async fn who_may_not_decide_about_a_machine_hears_who_may_and_the_authoritys_mac
     };
     assert_eq!(fault.code, lineside_wire::FaultCode::PermissionDenied);
     client.close().await;
-    floor.member("weld").logs(PATIENCE, &["an operator's order was refused", "gateway gateway"]).await;
+    floor.member("weld").logs(PATIENCE, &["an operator's command was rejected", "gateway gateway"]).await;
     let admin = floor.identity(Role::Admin);
     let by_admin = Client::connect(admin, [floor.member("press").address()]).await.unwrap();
     let gateway = floor.member("gateway").node();
@@ -355,10 +355,7 @@ async fn a_node_that_is_told_to_end_finishes_its_slow_calls_and_has_left() {
     let status = floor.member_mut("weld").ended(PATIENCE).await;
     assert_eq!(status.code(), Some(0), "{}", floor.member("weld").log());
     let log = floor.member("weld").log();
-    assert!(
-        log.contains("left the cluster") && !log.contains("not everything that ran was finished"),
-        "{log}"
-    );
+    assert!(log.contains("left the cluster") && !log.contains("not all running requests finished"), "{log}");
     floor.sees("gateway", "weld", "has left", |row| row.state == "left").await;
     floor.sees("press", "weld", "has left", |row| row.state == "left").await;
     load.answers(4).await;

@@ -122,13 +122,13 @@ async fn a_change_that_the_running_member_does_not_take_over_is_said_to_be_none_
     floor.member_mut("office").pause();
     let revoked = floor.lineside("office", &["keys", "revoke", "camera"]).await;
     assert_eq!(revoked.code, Some(3), "{revoked:?}");
-    assert!(revoked.stderr.contains("does not go by this yet"), "{}", revoked.stderr);
-    assert!(revoked.stderr.contains("start it again"), "{}", revoked.stderr);
+    assert!(revoked.stderr.contains("has not applied this yet"), "{}", revoked.stderr);
+    assert!(revoked.stderr.contains("restart it"), "{}", revoked.stderr);
     floor.member_mut("office").resume();
     until_key_is(&mut floor.http("office"), &key, 401).await;
 
     floor.member_mut("office").kill();
     let made = floor.lineside("office", &["keys", "create", "--name", "later"]).await;
     assert_eq!(made.code, Some(0), "{}", made.stderr);
-    assert!(made.stderr.contains("from its next start"), "{}", made.stderr);
+    assert!(made.stderr.contains("at its next start"), "{}", made.stderr);
 }

@@ -34,7 +34,7 @@ async fn settings_reach_a_member_and_go_back_when_it_does_not_start_with_them() 
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let refused = push(&floor, format!("[gateway]\ngrpc = \"{}\"\n", taken.local_addr().unwrap())).await;
     assert_ne!(refused.code, Some(0), "{refused:?}");
-    assert!(refused.stderr.contains("has the old ones again"), "{refused:?}");
+    assert!(refused.stderr.contains("has rolled back"), "{refused:?}");
     assert!(has(&floor, &own, "127.0.0.1:0").await && has(&floor, &own, "burst = 9").await);
     // It has another address now, which its data directory says.
     let sum = floor.lineside("gateway", &["infer", "add", "--input", "a=[1]", "--input", "b=[2]"]).await;

@@ -134,7 +134,7 @@ async fn a_library_that_is_not_there_is_named_before_anything_starts() {
     let ended =
         refused(|floor| Plan::node("press").set("node.onnxruntime", floor.path("no-library.so").display()))
             .await;
-    ended.assert_failed(CONFIG, &["node.onnxruntime", "no-library.so is no file"]);
+    ended.assert_failed(CONFIG, &["node.onnxruntime", "no-library.so is not a file"]);
 }
 
 #[tokio::test]

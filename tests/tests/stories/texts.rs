@@ -48,7 +48,7 @@ async fn the_command_line_and_every_protocol_get_the_same_text() {
         assert_eq!(read.pointer(text), Some(&json!(ALPHABET)), "{path}: {read}");
     }
     let listed = floor.lineside("gateway", &["models", "talk"]).await;
-    assert!(listed.stdout.contains("answers messages, 8 at once, of at most 4096 tokens"), "{listed:?}");
+    assert!(listed.stdout.contains("chat, 8 at once, of at most 4096 tokens"), "{listed:?}");
 }
 
 #[tokio::test]

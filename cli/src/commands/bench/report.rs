@@ -118,7 +118,7 @@ impl fmt::Display for Text<'_> {
             let rate = rung.rate;
             let reached = rung.run.reached();
             if reached < f64::from(rate) * REACHED_FROM {
-                writeln!(f, "{rate} requests/s were not reached on this machine, but {reached:.0}")?;
+                writeln!(f, "{rate} requests/s were not reached on this machine, only {reached:.0}")?;
             }
             for (what, count) in &rung.run.errors {
                 writeln!(f, "{count} of {} requests/s: {what}", rung.rate)?;
@@ -167,7 +167,7 @@ mod tests {
         let report = report(vec![rung(8_000, 61_000, 0)]);
         assert!(report.is_clean());
         assert!(
-            Text(&report).to_string().contains("8000 requests/s were not reached on this machine, but 6100")
+            Text(&report).to_string().contains("8000 requests/s were not reached on this machine, only 6100")
         );
     }
 

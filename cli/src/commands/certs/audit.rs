@@ -18,7 +18,7 @@ const FILES: [&str; 2] = ["audit.jsonl.1", "audit.jsonl"];
 /// `lineside certs audit`.
 #[derive(Debug, Args)]
 pub(crate) struct AuditArgs {
-    /// How many of the last lines to show; 0 shows all
+    /// Number of most recent entries to show; 0 shows all
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100)]
     lines: usize,
     #[command(flatten)]
@@ -48,8 +48,8 @@ impl AuditArgs {
             return Err(Failure::new(
                 Exit::Failure,
                 "there is no audit log",
-                format!("{} holds no authority that has done anything", directory.display()),
-                "run this on the machine with the authority's key, or name its --data-dir",
+                format!("{} holds no CA with audit entries", directory.display()),
+                "run this on the CA host, or pass its --data-dir",
             ));
         }
         Ok(last(&log, self.lines))

@@ -40,15 +40,16 @@ impl LocalAuthority {
             Ok(running) => running,
             Err(why) => {
                 output::note(format_args!(
-                    "\nwarning: {why}:\nthis holds from its next start (lineside up{flag}), and until then {until_then}"
+                    "\nwarning: {why}:\nthis takes effect at its next start (lineside up{flag}), and until \
+                     then {until_then}"
                 ));
                 return Exit::Ok;
             }
         };
         let Err(why) = self.wait_for(&running) else { return Exit::Ok };
         output::note(format_args!(
-            "\nwarning: the member that runs here does not go by this yet: {why}.\nUntil it does, {until_then}. See \
-             `lineside status{flag}` and its log, or start it again."
+            "\nwarning: the local member has not applied this yet: {why}.\nUntil it does, {until_then}. See \
+             `lineside status{flag}` and its log, or restart it."
         ));
         Exit::Degraded
     }
@@ -62,7 +63,7 @@ impl LocalAuthority {
         let wanted = trust.stamp().number;
         let runtime = runtime().map_err(|failure| failure.why().to_owned())?;
         runtime.block_on(async {
-            let mut last = "it does not answer".to_owned();
+            let mut last = "it does not respond".to_owned();
             let asking = async {
                 loop {
                     match self.ask(running).await.map_or_else(Answer::NotYet, |state| judge(&state, wanted)) {
@@ -96,11 +97,10 @@ fn judge(state: &MemberState, wanted: u64) -> Answer {
     } else if let Some(problem) = state.problems.get(problem::AUTHORITY) {
         Answer::NotYet(problem.clone())
     } else if state.authority {
-        Answer::NotYet(format!("it goes by trust list {}, and this is {wanted}", state.trust.number))
+        Answer::NotYet(format!("it uses trust list {}, and this is {wanted}", state.trust.number))
     } else {
         Answer::Never(
-            "it does not use the authority's key; where that has a passphrase, certs.passphrase_file names the file with it"
-                .to_owned(),
+            "it does not use the CA key; if that has a passphrase, set certs.passphrase_file".to_owned(),
         )
     }
 }

@@ -20,10 +20,10 @@ pub(crate) struct JoinArgs {
     /// The token that `lineside token create --role client` printed
     #[arg(value_parser = token)]
     token: Token,
-    /// A directory that is made, for --identity of other commands and for programs
+    /// The directory to create, for --identity of other commands and for programs
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// The client's name for people; one that the token was made for outranks it [default: the host's name]
+    /// The client's name, unless the token sets one [default: the host name]
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
@@ -46,7 +46,7 @@ impl JoinArgs {
         let issued = runtime()?.block_on(lineside_client::enrol(&token, Role::Client, &name));
         let issued = issued.or_fail(Exit::Failure, "cannot join the cluster", "")?;
         let what =
-            format!("this machine was let in, but the identity cannot be written to {}", out.display());
+            format!("this machine was admitted, but the identity cannot be written to {}", out.display());
         let kept = Identity::store(&out, &issued).and_then(|()| Identity::load(&out));
         let kept = kept.map_err(|error| unusable_identity(&what, &error))?;
         let node = kept.node();
@@ -55,8 +55,8 @@ impl JoinArgs {
         format.write(text, &identity_facts(kept.role(), node, name, &out))?;
         let ends = super::local_authority::seconds(kept.not_after());
         output::note(format_args!(
-            "\nGood until {}; programs of the client library renew it while they run. To use it:\n  lineside members \
-             --identity {} --connect {}",
+            "\nValid until {}; the client library renews it while a program runs. To use it:\n  lineside \
+             members --identity {} --connect {}",
             utc(ends),
             out.display(),
             token.addresses().first().map_or("HOST", String::as_str),

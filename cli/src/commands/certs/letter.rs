@@ -76,7 +76,7 @@ impl Letter {
             File::open(file).and_then(bounded)
         };
         let text = text.map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData => anyhow!("{} is no text", file.display()),
+            io::ErrorKind::InvalidData => anyhow!("{} is not a text file", file.display()),
             _ => anyhow!("{}: {error}", file.display()),
         });
         let remedy = "name a file that `lineside certs request` or `lineside certs sign` wrote";
@@ -88,7 +88,7 @@ impl Letter {
         write_plainly(file, self.to_string().as_bytes()).or_fail(
             Exit::Failure,
             format!("cannot write {}", file.display()),
-            "name a file that is not there yet, on a disk with room, with --out",
+            "pass --out with a new file on a disk with free space",
         )
     }
 }
@@ -163,7 +163,7 @@ mod tests {
         letter().write(&file).unwrap();
         assert_eq!(Letter::read(&file, "cannot read").unwrap().to_string(), format!("{}", letter()));
         let refused = letter().note("name", "weld").write(&file).unwrap_err();
-        assert!(refused.text().contains("not there yet"), "{}", refused.text());
+        assert!(refused.text().contains("a new file"), "{}", refused.text());
         assert!(letter().write(&stick.path().join("no/such/place")).is_err());
         assert_eq!(fs::read_dir(stick.path()).unwrap().count(), 1);
         fs::write(&file, "x".repeat(3 << 20)).unwrap();

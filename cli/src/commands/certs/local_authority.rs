@@ -94,8 +94,8 @@ impl LocalAuthority {
     /// Why the member that runs here cannot use the key, which commands can ask a person for.
     fn key_is_out_of_reach(&self) -> Option<&'static str> {
         (self.locked && self.config.certs.passphrase_file.0.is_none()).then_some(
-            "the key has a passphrase, and the settings name no certs.passphrase_file:\na member that starts here can \
-             neither let machines join nor renew certificates",
+            "the key has a passphrase, and certs.passphrase_file is not set:\na member that starts here can \
+             neither admit machines nor renew certificates",
         )
     }
 }
@@ -114,11 +114,12 @@ pub(crate) fn seconds(at: SystemTime) -> u64 {
 pub(crate) fn unusable_authority(what: &str, error: &AuthorityError) -> Failure {
     let remedy = match error {
         AuthorityError::File { .. } => {
-            "nothing was changed; free space, and see that the files belong to this user and their disk can be written"
+            "nothing was changed; free disk space, and check that the files belong to this user and are \
+             writable"
         }
         AuthorityError::WrongPassphrase(_) => {
-            "try again; one that is forgotten opens nothing any more: use a copy of the directory from before it was set, \
-             or another machine with the key"
+            "try again; a forgotten passphrase cannot be recovered: use a backup from before it was set, or \
+             another CA host"
         }
         _ => SAYS_ITSELF,
     };

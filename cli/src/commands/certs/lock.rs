@@ -16,10 +16,10 @@ use crate::{
 pub(crate) struct PassphraseCommandArgs {
     #[command(flatten)]
     ca: AuthorityArgs,
-    /// A file with the new passphrase, where the key has one already [default: it is asked for]
+    /// A file with the new passphrase, if the key already has one [default: prompt for it]
     #[arg(long, value_name = "FILE")]
     new_passphrase_file: Option<PathBuf>,
-    /// Keep the key without a passphrase
+    /// Remove the passphrase
     #[arg(long, conflicts_with = "new_passphrase_file")]
     remove: bool,
 }
@@ -36,29 +36,29 @@ impl PassphraseCommandArgs {
             return Ok(Exit::Ok);
         }
         output::note(
-            "\nNobody can tell you the passphrase: without it, or a copy of the key that has none, no machine can\n\
-             ever join again, and certificates end. Copies that were made before are not encrypted.",
+            "\nThe passphrase cannot be recovered: without it, or an unencrypted backup of the key, no \
+             machine can\njoin again, and certificates expire. Earlier backups are not encrypted.",
         );
         if ca.config.certs.passphrase_file.0.is_none() {
             output::note(
-                "A member on this machine needs it to let machines join and to renew certificates: write it into a\n\
-                 file with mode 0600 and name that in the setting certs.passphrase_file.",
+                "A member on this machine needs it to admit machines and to renew certificates: write it to \
+                 a\nfile with mode 0600 and set certs.passphrase_file.",
             );
         }
         if running_here(&ca.config).is_ok() {
-            output::note("The member that runs here has the key open until it ends.");
+            output::note("The local member keeps the key unlocked until it exits.");
         }
         Ok(Exit::Ok)
     }
 
     fn change(self) -> Result<LocalAuthority, Failure> {
-        let what = "cannot change the passphrase of the authority's key";
+        let what = "cannot change the passphrase of the CA key";
         let flag = self.ca.passphrase.clone();
         let ca = self.ca.open(what)?;
         let new = match (self.remove, ca.locked) {
             (true, true) => None,
             (true, false) => {
-                let why = "the authority's key has none";
+                let why = "the CA key has none";
                 return Err(Failure::new(Exit::Failure, "there is no passphrase to remove", why, ""));
             }
             (false, true) => Some(passphrase::fresh(self.new_passphrase_file.as_deref())?),

@@ -21,7 +21,7 @@ use crate::{
 pub(crate) struct InitArgs {
     #[command(flatten)]
     settings: SettingsArgs,
-    /// The name of the cluster and of this machine [default: the host's name]
+    /// The name of the cluster and of this machine [default: the host name]
     #[arg(long)]
     name: Option<String>,
 }
@@ -31,10 +31,10 @@ pub(crate) struct InitArgs {
 pub(crate) struct AdminArgs {
     #[command(flatten)]
     ca: AuthorityArgs,
-    /// The admin's name for people
+    /// The admin's name
     #[arg(long, default_value = "admin")]
     name: String,
-    /// A directory that is made, for --identity of other commands
+    /// The directory to create, for --identity of other commands
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
@@ -44,13 +44,13 @@ pub(crate) struct AdminArgs {
 pub(crate) struct IssueArgs {
     #[command(flatten)]
     ca: AuthorityArgs,
-    /// What the holder may be: node, gateway, client or admin
+    /// The role: node, gateway, client or admin
     #[arg(long)]
     role: Role,
-    /// The holder's name for people
+    /// The name in the certificate
     #[arg(long)]
     name: String,
-    /// A directory that is made; copy it to <data directory>/identity of the holder
+    /// The directory to create; copy it to <data directory>/identity on the target machine
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
 }
@@ -71,9 +71,9 @@ impl InitArgs {
         facts["authority"] = authority.to_string().into();
         format.write(text, &facts)?;
         output::note(format_args!(
-            "\nKeep a copy of {} in a safe place:\nwhoever has it can make members, and without it nobody can. `lineside \
-             certs passphrase` encrypts its key.\nStart this member: lineside up{flag}\nFor each further machine make a \
-             line to paste there: lineside token create{flag}",
+            "\nBack up {} in a safe place:\nanyone who has it can admit members, and without it no one can. \
+             `lineside certs passphrase` encrypts its key.\nStart this member: lineside up{flag}\nCreate a \
+             join command for each further machine: lineside token create{flag}",
             data.join(AUTHORITY_DIRECTORY).display(),
         ));
         Ok(Exit::Ok)
@@ -84,13 +84,14 @@ impl InitArgs {
         let config = self.settings.load(flags([("member.name", "--name", self.name)]))?.config;
         let data = config.data_dir();
         let name = config.name();
-        let what = format!("cannot make a cluster in {}", data.display());
+        let what = format!("cannot create a cluster in {}", data.display());
         prepare(&data, &what)?;
         let (identity, made) = Identity::ensure(&data, &name, Role::Node, true, now())
             .map_err(|error| unusable_identity(&what, &error))?;
         if !made {
             let what = format!("{} already belongs to the cluster {}", data.display(), identity.cluster());
-            let remedy = "nothing was changed; `lineside certs show` shows it, another --data-dir makes another cluster";
+            let remedy = "nothing was changed; `lineside certs show` shows it, and another --data-dir creates another \
+             cluster";
             return Err(Failure::new(Exit::Failure, what, "an identity is never replaced", remedy));
         }
         Ok((data, identity, config.data_dir_flag()))
@@ -103,7 +104,7 @@ impl AdminArgs {
         let subject = self.make()?;
         write(format, &subject, &out)?;
         output::note(format_args!(
-            "\nGood for a day, and not renewed. To use it:\n  lineside models load MODEL --identity {}",
+            "\nValid for a day, and not renewed. To use it:\n  lineside models load MODEL --identity {}",
             out.display()
         ));
         Ok(Exit::Ok)
@@ -147,7 +148,7 @@ fn write(format: Format, subject: &Subject, out: &Path) -> anyhow::Result<()> {
 
 /// Makes an identity, key and all, in a directory.
 fn make(ca: AuthorityArgs, role: Role, name: &str, out: &Path) -> Result<Subject, Failure> {
-    let what = format!("cannot make an identity for {name:?}");
+    let what = format!("cannot create an identity for {name:?}");
     let ca = ca.open(&what)?;
     check_free(out)?;
     let subject = Subject::new(role, name);

@@ -39,10 +39,10 @@ const RENEWS: &str = "renews";
 pub(crate) struct RequestArgs {
     #[command(flatten)]
     settings: SettingsArgs,
-    /// The name that this machine would like to have [default: the host's name]
+    /// The name to request for this machine [default: the host name]
     #[arg(long)]
     name: Option<String>,
-    /// The file to carry to the machine with the authority's key [default: it is printed]
+    /// The file to carry to the CA host [default: stdout]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -54,16 +54,16 @@ pub(crate) struct SignArgs {
     file: PathBuf,
     #[command(flatten)]
     ca: AuthorityArgs,
-    /// What the machine may be: node, gateway, client or admin
+    /// The machine's role: node, gateway, client or admin
     #[arg(long, required_unless_present = "node")]
     role: Option<Role>,
-    /// The machine's name for people
+    /// The machine's name
     #[arg(long, required_unless_present = "node")]
     name: Option<String>,
-    /// Renew the certificate of this node: its id or its beginning
+    /// Renew the certificate of this node, by id or id prefix
     #[arg(long, value_name = "ID")]
     node: Option<String>,
-    /// The file to carry back [default: it is printed]
+    /// The file to carry back [default: stdout]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 }
@@ -90,8 +90,8 @@ impl RequestArgs {
             None => format!("--role node --name {}", letter.noted(NAME).unwrap_or("NAME")),
         };
         output::note(format_args!(
-            "\nCarry it to the machine with the authority's key, and the answer back (nothing in them is secret):\n  \
-             there  lineside certs sign {file} {how} --out ANSWER\n  here   lineside certs install ANSWER{}",
+            "\nCarry it to the CA host, and the signed file back (neither is secret):\n  there  lineside \
+             certs sign {file} {how} --out ANSWER\n  here   lineside certs install ANSWER{}",
             config.data_dir_flag(),
         ));
         Ok(Exit::Ok)
@@ -105,7 +105,7 @@ impl RequestArgs {
 /// The request; with the node that it is to renew, if this machine has an identity.
 fn make(config: &Config) -> Result<(Letter, Option<NodeId>), Failure> {
     let data = config.data_dir();
-    let what = format!("cannot make a request in {}", data.display());
+    let what = format!("cannot create a request in {}", data.display());
     prepare(&data, &what)?;
     let present = present(&data, &what)?;
     let directory = data.join(REQUEST_DIRECTORY);
@@ -146,7 +146,7 @@ impl SignArgs {
         check_new(self.out.as_deref())?;
         let ca = self.ca.open(what)?;
         let letter = Letter::read(&self.file, what)?;
-        let remedy = "make another with `lineside certs request`";
+        let remedy = "create another with `lineside certs request`";
         let csr = request_from_pem(letter.pem()).or_fail(Exit::Failure, what, remedy)?;
         let issued = ca.authority.issued().map_err(|error| unusable_authority(what, &error))?;
         let subject = match &self.node {
@@ -170,14 +170,14 @@ fn new_member(letter: &Letter, role: Option<Role>, name: Option<String>) -> Resu
     if let Some(node) = letter.noted(RENEWS) {
         return Err(Failure::new(
             Exit::Failure,
-            "cannot sign the request as one of a new machine",
+            "cannot sign the request for a new machine",
             format!("it comes from a machine that has an identity already, and asks to renew it: {node}"),
             format!("add --node {node}, if you trust whoever brought it"),
         ));
     }
     match (role, name) {
         (Some(role), Some(name)) => Ok(Subject::new(role, name)),
-        _ => Err(Failure::new(Exit::Usage, "cannot sign the request", "", "name --role and --name")),
+        _ => Err(Failure::new(Exit::Usage, "cannot sign the request", "", "pass --role and --name")),
     }
 }
 
@@ -203,26 +203,26 @@ fn renewed(
             Ok(node) if role.is_some() && name.is_some() => (node, None, None),
             _ => {
                 let why = "no certificate of such a node is known here";
-                let remedy = "`lineside certs issued` lists them; of one that is not in it, give the whole id, --role \
-                              and --name";
+                let remedy = "`lineside certs issued` lists them; for an unlisted node, pass the full id, --role and \
+                 --name";
                 return Err(Failure::new(Exit::Failure, what, why, remedy));
             }
         },
         _ => {
             let ids: Vec<_> = rows.iter().map(|row| format!("{} {}", row.name, row.node)).collect();
-            let why = format!("it can be {}", ids.join(", "));
-            return Err(Failure::new(Exit::Failure, what, why, "give more of the id"));
+            let why = format!("it matches {}", ids.join(", "));
+            return Err(Failure::new(Exit::Failure, what, why, "pass a longer id prefix"));
         }
     };
     match (of_role.or(role), role) {
         (Some(is), Some(wished)) if is != wished => Err(Failure::new(
             Exit::Failure,
             what,
-            format!("it is a {is}, and is to be a {wished}: a renewal changes no role"),
-            "leave --role out; another role needs a new identity, made in an empty data directory",
+            format!("it is a {is}, not a {wished}: a renewal cannot change the role"),
+            "omit --role; another role needs a new identity in an empty data directory",
         )),
         (Some(role), _) => Ok(Subject { role, node, name: name.or(named).unwrap_or_default() }),
-        (None, _) => Err(Failure::new(Exit::Usage, what, "", "name its --role")),
+        (None, _) => Err(Failure::new(Exit::Usage, what, "", "pass its --role")),
     }
 }
 
@@ -239,13 +239,13 @@ impl InstallArgs {
         format.write(format_args!("{role} {node} ({name}) of the cluster {cluster}\n"), &facts)?;
         let ends = utc(seconds(identity.not_after()));
         let then = match (running_here(&config).is_ok(), identity.role()) {
-            (true, _) => "The member that runs here uses it after its next start.".to_owned(),
+            (true, _) => "The local member uses it after its next start.".to_owned(),
             (false, Role::Node) => "Start it: lineside up, or lineside node".to_owned(),
             (false, Role::Gateway) => "Start it: lineside gateway".to_owned(),
             (false, Role::Client | Role::Admin) => "Commands on this machine use it.".to_owned(),
         };
         let done = if was_renewed { "renewed" } else { "installed" };
-        output::note(format_args!("\n{done}, good until {ends}. {then}"));
+        output::note(format_args!("\n{done}, valid until {ends}. {then}"));
         Ok(Exit::Ok)
     }
 
@@ -257,14 +257,14 @@ impl InstallArgs {
             IdentityError::RequestMissing(_) => Failure::new(
                 Exit::Failure,
                 &what,
-                format!("no request waits for an answer in {}", asked.display()),
-                "it was made on another machine or with another --data-dir, or was installed already: `lineside certs \
-                 show` tells; `lineside certs request` makes another",
+                format!("there is no pending request in {}", asked.display()),
+                "it was created on another machine or with another --data-dir, or is already installed: see \
+                 `lineside certs show`, or run `lineside certs request` again",
             ),
             error => unusable_identity(&what, &error),
         })?;
         let letter = Letter::read(&self.file, &what)?;
-        let again = "have the request of this machine signed again with `lineside certs sign`";
+        let again = "sign this machine's request again with `lineside certs sign`";
         let answer = enrolled_from_pem(letter.pem()).or_fail(Exit::Failure, &what, again)?;
         let directory = data.join(IDENTITY_DIRECTORY);
         let present = present(data, &what)?;
@@ -285,7 +285,7 @@ impl InstallArgs {
         CertificateRequest::remove(&asked).or_fail(
             Exit::Failure,
             format!("the identity is installed, but the used request in {} is still there", asked.display()),
-            "remove that directory: its key is the identity's",
+            "remove that directory: it contains the identity's private key",
         )?;
         Ok((identity, present.is_some()))
     }
@@ -306,7 +306,7 @@ fn check_new(out: Option<&Path>) -> Result<(), Failure> {
         Some(file) if fs::symlink_metadata(file).is_ok() => Err(Failure::new(
             Exit::Failure,
             format!("cannot write {}", file.display()),
-            "it is there already, and a file is never replaced",
+            "it already exists, and is never overwritten",
             "name another file with --out",
         )),
         Some(_) | None => Ok(()),
@@ -372,7 +372,7 @@ mod tests {
             out: Some(asked),
         };
         let refused = args.sign().map(drop).unwrap_err();
-        assert!(refused.text().contains("there already"), "{}", refused.text());
+        assert!(refused.text().contains("already exists"), "{}", refused.text());
         let ca = ca.ca().open("").unwrap();
         assert_eq!(ca.authority.issued().unwrap().len(), 1, "only its own");
     }
@@ -392,7 +392,7 @@ mod tests {
         assert_eq!(first.cluster(), ca.identity().cluster());
         assert!(!weld.data().join(REQUEST_DIRECTORY).join("request.key").exists(), "a used key was left");
         let again = install(&weld, answer).map(drop).unwrap_err();
-        assert!(again.text().contains("no request waits"), "{}", again.text());
+        assert!(again.text().contains("no pending request"), "{}", again.text());
 
         let asked = request(&weld);
         let unasked = sign(&ca, asked.clone(), None).unwrap_err();
@@ -450,8 +450,8 @@ mod tests {
         let subject = renewed(&rows, "01", None, None).unwrap();
         assert_eq!((subject.node, subject.name.as_str()), (NodeId::from_bytes([1; 16]), "press-2"));
         let other = renewed(&rows, "01", Some(Role::Gateway), None).unwrap_err();
-        assert!(other.text().contains("changes no role"), "{}", other.text());
-        assert!(renewed(&rows, "0", None, None).unwrap_err().text().contains("it can be press-2"));
+        assert!(other.text().contains("cannot change the role"), "{}", other.text());
+        assert!(renewed(&rows, "0", None, None).unwrap_err().text().contains("it matches press-2"));
         assert!(renewed(&rows, "ff", None, None).unwrap_err().text().contains("certs issued"));
         let id = NodeId::from_bytes([9; 16]).to_string();
         let unknown = renewed(&rows, &id, Some(Role::Client), Some("camera".to_owned())).unwrap();

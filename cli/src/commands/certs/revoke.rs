@@ -16,11 +16,11 @@ use crate::{
 /// `lineside certs revoke`.
 #[derive(Debug, Args)]
 pub(crate) struct RevokeArgs {
-    /// A node by its name, its id or the beginning of that: all its certificates, and its id for good; or the serial
+    /// A node's name, id or id prefix, which revokes the node permanently with all its certificates; or the serial
     /// number of one certificate
     #[arg(value_name = "NODE|SERIAL")]
     what: String,
-    /// Also when it is this machine itself, or an id that is not known here
+    /// Also revoke this machine itself, or an unknown id
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -53,11 +53,11 @@ impl RevokeArgs {
     pub(super) fn run(self, format: Format) -> Outcome {
         let (told, ended, ca) = self.revoke()?;
         format.write(told, &serde_json::json!({"ended": ended}))?;
-        let exit = ca.confirm("nobody hears of it");
+        let exit = ca.confirm("no member learns of it");
         if exit == Exit::Ok && ca.is_published() {
             output::note(
-                "\nThe member that runs here goes by it, and tells the others: within five seconds every member that it\n\
-                 reaches closes its connections and takes no new ones.",
+                "\nThe local member has applied it and tells the others: within five seconds, every member \
+                 that it\nreaches closes the connections and rejects new ones.",
             );
         }
         Ok(exit)
@@ -75,24 +75,25 @@ impl RevokeArgs {
         }
         let (head, orders) = match meant {
             Selection::Node(node, name) => {
-                (format!("revoked the node {node} ({name}) for good"), vec![Revoke::Node(node)])
+                (format!("revoked the node {node} ({name}) permanently"), vec![Revoke::Node(node)])
             }
             Selection::Certificate(serial, name) => {
                 let head = format!("revoked the certificate {serial} of {name}");
                 (
                     format!(
-                        "{head}; its holder keeps its id; others that it has stay good, and are not renewed"
+                        "{head}; its holder keeps its id, and its other certificates stay valid but are not \
+                         renewed"
                     ),
                     vec![Revoke::Serial(serial)],
                 )
             }
             Selection::Several(found) => {
-                let what = format!("{:?} can be {} things", self.what, found.len());
+                let what = format!("{:?} is ambiguous: it has {} matches", self.what, found.len());
                 return Err(Failure::new(
                     Exit::Failure,
                     what,
                     output::first(&found),
-                    "give an id, or more of it",
+                    "pass an id, or a longer id prefix",
                 ));
             }
             Selection::Unknown => match (self.force, self.what.parse::<NodeId>()) {
@@ -114,12 +115,12 @@ impl RevokeArgs {
 
 fn unknown(what: &str, is_id: bool) -> Failure {
     let remedy = if is_id {
-        "`lineside certs issued` lists them; --force revokes it all the same, as a node and as a serial number"
+        "`lineside certs issued` lists them; --force revokes it anyway, as a node and as a serial number"
     } else {
-        "`lineside certs issued` lists them; give a name, an id, the beginning of one, or a serial number; what another \
-             machine with the key let in is revoked by its whole id (`lineside members -o json`) and --force"
+        "`lineside certs issued` lists them; pass a name, id, id prefix or serial number; to revoke a \
+         machine that another CA host admitted, pass its full id (`lineside members -o json`) and --force"
     };
-    Failure::new(Exit::Failure, what, "no certificate that was issued here fits it", remedy)
+    Failure::new(Exit::Failure, what, "no certificate that was issued here matches it", remedy)
 }
 
 /// A cluster whose only machine with the authority's key shuts itself out has to be begun anew.
@@ -133,8 +134,8 @@ fn check_own(own: Option<&Identity>, meant: &Selection, what: &str) -> Result<()
         Err(Failure::new(
             Exit::Failure,
             what,
-            "it is this machine itself: it would be shut out, and with it the authority's key from the cluster",
-            "if that is meant, add --force; the key then has to be used on another member",
+            "it is this machine itself: the cluster would lose this CA host",
+            "if that is intended, add --force; the key must then be used on another member",
         ))
     } else {
         Ok(())
@@ -195,7 +196,7 @@ fn told(head: &str, ended: &[IssuedRow], now: u64) -> String {
         text.push_str(&format!("  ended: {}\n", row.replace(|c: char| c.is_control(), "?")));
     }
     if ended.is_empty() {
-        text.push_str("  it had no certificate that still counted\n");
+        text.push_str("  it had no valid certificate\n");
     }
     text
 }
@@ -300,7 +301,7 @@ mod tests {
     fn what_was_ended_is_told() {
         let text = told("revoked the node", &[issued("we\u{1b}ld", 2, "0b")], 760);
         assert_eq!(text, "revoked the node\n  ended: node we?ld (0b), had 4m left\n");
-        assert!(told("revoked", &[], 50).contains("no certificate that still counted"));
+        assert!(told("revoked", &[], 50).contains("no valid certificate"));
     }
 
     #[test]

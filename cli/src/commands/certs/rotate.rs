@@ -23,11 +23,11 @@ const UNSEEN: &str = "unseen";
 /// `lineside certs rotate-ca …`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RotateCommand {
-    /// Make the next authority: it signs from now on, and the old one is still trusted
+    /// Create the next CA, which signs from now on; the old one stays trusted
     Start(WithFormat<AuthorityArgs>),
-    /// Show who still has a certificate of the old authority
+    /// Show who still has a certificate of the old CA
     Status(StatusArgs),
-    /// Trust the old authority no longer
+    /// Stop trusting the old CA
     Finish(WithFormat<FinishArgs>),
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct StatusArgs {
 pub(crate) struct FinishArgs {
     #[command(flatten)]
     ca: AuthorityArgs,
-    /// Also while somebody has a certificate of the old authority only: they are shut out and have to join anew
+    /// Finish even if some have only a certificate of the old CA; they are locked out and must join again
     #[arg(long)]
     force: bool,
 }
@@ -87,19 +87,19 @@ fn start(args: AuthorityArgs, format: Format) -> Outcome {
     let (text, ca) = begin(args)?;
     format.write(text, &facts(&ca)?)?;
     output::note(format_args!(
-        "\nMembers renew by themselves within minutes, one that is off when it is back.\nKeep a copy of {} anew: the one \
-         that you have does not have the new key.\nThen: lineside certs rotate-ca status{flag}, and finish",
+        "\nMembers renew automatically within minutes, or when they come back.\nBack up {} again: your \
+         backup lacks the new key.\nThen: lineside certs rotate-ca status{flag}, and finish",
         ca.directory().display(),
         flag = ca.config.data_dir_flag(),
     ));
     ca.warn_of_passphrase();
-    Ok(ca.confirm("nobody hears of the new authority"))
+    Ok(ca.confirm("no member learns of the new CA"))
 }
 
 /// Which authorities there are now, with the keys that `status` has for them.
 fn facts(ca: &LocalAuthority) -> Result<serde_json::Value, Failure> {
     let rotation = ca.authority.rotation(ca.now);
-    let rotation = rotation.map_err(|error| fail("cannot tell how far the rotation is", &error))?;
+    let rotation = rotation.map_err(|error| fail("cannot read the rotation's status", &error))?;
     Ok(serde_json::json!({"issuing": rotation.issuing, "retiring": rotation.retiring}))
 }
 
@@ -120,7 +120,7 @@ fn begin(args: AuthorityArgs) -> Result<(String, LocalAuthority), Failure> {
 
 impl StatusArgs {
     fn run(self) -> Outcome {
-        let ca = self.ca.open("cannot tell how far the rotation is")?;
+        let ca = self.ca.open("cannot read the rotation's status")?;
         let progress = Progress::of(&ca)?;
         match self.format.output {
             Format::Json => output::json(&progress)?,
@@ -139,7 +139,7 @@ impl FinishArgs {
     fn run(self, format: Format) -> Outcome {
         let (text, ca) = self.finish()?;
         format.write(text, &facts(&ca)?)?;
-        Ok(ca.confirm("nobody hears of it"))
+        Ok(ca.confirm("no member learns of it"))
     }
 
     fn finish(self) -> Result<(String, LocalAuthority), Failure> {
@@ -152,13 +152,13 @@ impl FinishArgs {
         }
         let rotation = ca.authority.rotation_finish(ca.now).map_err(|error| fail(what, &error))?;
         let mut text = format!(
-            "generation {} is the only authority now; the key of generation {} is removed, and open tokens of it are \
-             revoked\n",
+            "generation {} is the only CA now; the key of generation {} is removed, and its unused tokens \
+             are revoked\n",
             rotation.issuing,
             progress.retiring.unwrap_or_default(),
         );
         for behind in &progress.behind {
-            text.push_str(&format!("  shut out, has to join anew: {}\n", behind.called()));
+            text.push_str(&format!("  locked out, must join again: {}\n", behind.called()));
         }
         Ok((text, ca))
     }
@@ -182,9 +182,10 @@ fn lead_the_way(ca: &LocalAuthority, force: bool) -> Result<(), Failure> {
         Err(Failure::new(
             Exit::Failure,
             what,
-            "this machine itself has a certificate of the old authority only, and nobody else could tell the cluster of \
+            "this machine has only a certificate of the old CA, and no one else could tell the cluster about \
              the new one",
-            "wait some minutes: the member that runs here renews it; or stop that, and it is renewed at once",
+            "wait a few minutes for the local member to renew it, or stop the member to have it renewed \
+             immediately",
         ))
     } else {
         // It is among those who are behind.
@@ -210,7 +211,7 @@ fn fail(what: &str, error: &AuthorityError) -> Failure {
 
 impl Progress {
     fn of(ca: &LocalAuthority) -> Result<Self, Failure> {
-        let what = "cannot tell how far the rotation is";
+        let what = "cannot read the rotation's status";
         let rotation = ca.authority.rotation(ca.now).map_err(|error| fail(what, &error))?;
         let asked = running_here(&ca.config)
             .and_then(|_| members_from_here(&ca.config).map_err(|failure| failure.why().to_owned()));
@@ -224,14 +225,14 @@ impl Progress {
 
     fn text(&self, now: u64) -> String {
         let Some(retiring) = self.retiring else {
-            return format!("no rotation runs; generation {} is the only authority\n", self.issuing);
+            return format!("no rotation is in progress; generation {} is the only CA\n", self.issuing);
         };
         let mut text = format!(
             "generation {} signs; generation {retiring} is trusted until the rotation is finished\n",
             self.issuing
         );
         if self.behind.is_empty() {
-            text.push_str("nobody is behind: it can be finished (lineside certs rotate-ca finish)\n");
+            text.push_str("all have renewed: it can be finished (lineside certs rotate-ca finish)\n");
             return text;
         }
         text.push_str(&format!(
@@ -248,7 +249,7 @@ impl Progress {
     fn check_nobody_is_behind(&self, now: u64) -> Result<(), Failure> {
         let Some(retiring) = self.retiring.filter(|_| !self.behind.is_empty()) else { return Ok(()) };
         let listed = self.behind.iter().map(|behind| {
-            format!("{} ({}, ends in {})", behind.called(), behind.state, until(behind.ends, now))
+            format!("{} ({}, expires in {})", behind.called(), behind.state, until(behind.ends, now))
         });
         Err(Failure::new(
             Exit::Failure,
@@ -260,12 +261,12 @@ impl Progress {
             ),
             match self.members_not_asked {
                 None => {
-                    "wait: they renew by themselves while they run; revoke those that are gone for good, or finish with \
-                     --force: they are then shut out and have to join anew"
+                    "wait: they renew automatically while they run; revoke those that are gone, or finish \
+                     with --force: they are then locked out and must join again"
                 }
                 Some(_) => {
-                    "start the member here, and wait: only then the others renew; revoke those that are gone for good, or \
-                     finish with --force: they are then shut out and have to join anew"
+                    "start the local member and wait, so that the others can renew; revoke those that are \
+                     gone, or finish with --force: they are then locked out and must join again"
                 }
             },
         ))
@@ -381,7 +382,7 @@ mod tests {
         let refused = progress.check_nobody_is_behind(50).unwrap_err();
         assert_eq!(refused.exit, Exit::Failure);
         let text = refused.text();
-        for said in ["weld", "paint", "camera", "3 holders have", "--force", "join anew"] {
+        for said in ["weld", "paint", "camera", "3 holders have", "--force", "join again"] {
             assert!(text.contains(said), "{text}");
         }
         let table = progress.text(50);
@@ -389,7 +390,7 @@ mod tests {
         let done = Progress { behind: Vec::new(), ..progress };
         assert!(done.check_nobody_is_behind(50).is_ok() && done.text(50).contains("finish"));
         let none = Progress { retiring: None, ..done };
-        assert!(none.text(50).contains("no rotation runs"));
+        assert!(none.text(50).contains("no rotation is in progress"));
     }
 
     #[test]
@@ -403,7 +404,7 @@ mod tests {
 
         let finish = |force| FinishArgs { ca: machine.ca(), force }.finish();
         let (text, ca) = finish(false).unwrap();
-        assert!(text.contains("generation 2 is the only authority now"), "{text}");
+        assert!(text.contains("generation 2 is the only CA now"), "{text}");
         let after = Progress::of(&ca).unwrap();
         assert_eq!((after.issuing, after.retiring), (2, None));
         assert_eq!(machine.identity().holder().generation, 2, "this machine was left behind");
@@ -420,6 +421,6 @@ mod tests {
         let refused = finish(false).map(drop).unwrap_err();
         assert!(refused.text().contains("weld") && !refused.text().contains("press"), "{}", refused.text());
         let (text, _) = finish(true).unwrap();
-        assert!(text.contains("shut out, has to join anew: node weld") && !text.contains("press"), "{text}");
+        assert!(text.contains("locked out, must join again: node weld") && !text.contains("press"), "{text}");
     }
 }

@@ -28,7 +28,7 @@ const GENERATION_MARK: &str = " CA g";
 /// `lineside certs show`.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
-    /// A directory with certificates [default: the identity and the authority in the data directory]
+    /// A directory with certificates [default: the identity and the CA in the data directory]
     dir: Option<PathBuf>,
     #[command(flatten)]
     settings: SettingsArgs,
@@ -169,8 +169,8 @@ impl ShowArgs {
         if certificates.is_empty() && broken.is_none() {
             let places: Vec<_> =
                 directories.iter().map(|directory| directory.display().to_string()).collect();
-            let remedy = "make a cluster with `lineside up`, join one with a line of `lineside token create`, or name \
-                          the directory of an identity";
+            let remedy = "create a cluster with `lineside up`, join one with a command from `lineside token create`, or \
+             name an identity directory";
             return Err(Failure::new(Exit::Failure, "there is no certificate", places.join(", "), remedy));
         }
         let trust = identity.as_ref().and_then(|identity| TrustSummary::of(identity.trust()));
@@ -230,23 +230,22 @@ impl RenewalTime {
         match self {
             Self::Later { from, to } => {
                 format!(
-                    "in {} to {}, by itself ({} to {})",
+                    "in {} to {}, automatically ({} to {})",
                     until(from, now),
                     until(to, now),
                     utc(from),
                     utc(to)
                 )
             }
-            Self::Due { since, .. } => format!(
-                "due since {}; by itself, as soon as a member with the authority's key is reached",
-                utc(since)
-            ),
-            Self::NewAuthority { generation } => {
-                format!("soon, by itself: generation {generation} of the authority signs now")
+            Self::Due { since, .. } => {
+                format!("due since {}; automatically, as soon as a CA host is reached", utc(since))
             }
-            Self::Never => "never; `lineside certs admin` makes another".to_owned(),
+            Self::NewAuthority { generation } => {
+                format!("soon, automatically: generation {generation} of the CA signs now")
+            }
+            Self::Never => "never; `lineside certs admin` creates another".to_owned(),
             Self::TooLate => {
-                "too late: move the identity directory away, and join anew with a token".to_owned()
+                "too late: move the identity directory away, and join again with a token".to_owned()
             }
         }
     }
@@ -341,7 +340,7 @@ impl CertificateReport {
         }
         if let Some(AuthorityKey { directory, encrypted }) = &self.authority_key {
             let how = if *encrypted { "encrypted with a passphrase" } else { "without a passphrase" };
-            line("key", format!("the authority's is here, {how}: {}", directory.display()));
+            line("key", format!("the CA key is here, {how}: {}", directory.display()));
         }
         if let Some(behind) = clock_behind {
             let behind = behind.as_secs();
@@ -382,7 +381,7 @@ fn certificate_in(file: &Path) -> Result<Option<CertificateSummary>, Failure> {
     if pem.contains("PRIVATE KEY-----") && !pem.contains("CERTIFICATE-----") {
         return Ok(None);
     }
-    let damaged = |_| Failure::new(Exit::Config, &what, "its certificate is damaged or cut off", remedy);
+    let damaged = |_| Failure::new(Exit::Config, &what, "its certificate is damaged or truncated", remedy);
     CertificateSummary::of_pem(&pem).map(Some).map_err(damaged)
 }
 
@@ -430,7 +429,9 @@ mod tests {
         let texts = [RenewalTime::Never, RenewalTime::TooLate, RenewalTime::Due { since: 5, from: 5, to: 6 }]
             .map(|renews| renews.text(9));
         assert!(
-            texts[0].contains("certs admin") && texts[1].contains("anew") && texts[2].contains("due since")
+            texts[0].contains("certs admin")
+                && texts[1].contains("join again")
+                && texts[2].contains("due since")
         );
     }
 
@@ -481,7 +482,7 @@ mod tests {
         fs::write(machine.authority().join("ca-g1.pem"), "-----BEGIN CERTIFICATE-----\nAAAA").unwrap();
         let (_, broken) = look(&machine, Some(machine.authority())).unwrap();
         let text = broken.unwrap().text();
-        assert!(text.contains("ca-g1.pem") && text.contains("damaged or cut off"), "{text}");
+        assert!(text.contains("ca-g1.pem") && text.contains("damaged or truncated"), "{text}");
     }
 
     #[test]

@@ -28,7 +28,7 @@ impl CaArgs {
         let directory = self.settings.load(Vec::new())?.config.data_dir().join(IDENTITY_DIRECTORY);
         let identity = Identity::load(&directory).or_fail(
             Exit::Failure,
-            "the authority of the cluster is not known here",
+            "the cluster's CA is not known here",
             "run this on a machine of the cluster, or name its --data-dir",
         )?;
         Ok(identity.trust().authorities_pem())

@@ -39,15 +39,15 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// `lineside config push`.
 #[derive(Debug, Args)]
 pub(crate) struct PushArgs {
-    /// The settings: as in a member's own file, which they go before. What is not in it stays as it is
+    /// The settings file. Its keys override each member's local file, and other keys are unchanged
     file: PathBuf,
     /// Only members with this label, such as line=4 [default: all]
     #[arg(long, value_name = "LABEL")]
     to: Option<String>,
-    /// Take the file in the place of all that was pushed before: what is not in it is as in the member's own file again
+    /// Replace all earlier pushes: keys that are not in the file revert to each member's local file
     #[arg(long)]
     replace: bool,
-    /// Say what would change, and change nothing
+    /// Show what would change, without changing it
     #[arg(long)]
     check: bool,
     #[command(flatten)]
@@ -93,7 +93,7 @@ impl PushArgs {
         let Self { file, to, replace, check, passphrase, connect, format } = self;
         let unreadable = |error: String| {
             let what = format!("cannot read {}", file.display());
-            Failure::new(Exit::Config, what, error, "name a text file that is there and can be read")
+            Failure::new(Exit::Config, what, error, "name an existing, readable text file")
         };
         let bytes = std::fs::read(&file).map_err(|error| unreadable(error.to_string()))?;
         load_file(&file, &bytes)?;
@@ -191,8 +191,8 @@ async fn roll(
             unreached.insert(node);
             if step == SettingsStep::Keep {
                 output::note(format_args!(
-                    "warning: {name} did not hear that it keeps the new settings, and takes them back after its next start: \
-                     push them again ({})",
+                    "warning: {name} did not receive the confirmation, and rolls the new settings back after \
+                     its next start: push them again ({})",
                     reason(&error)
                 ));
             }
@@ -206,17 +206,18 @@ async fn roll(
     if unreached.contains(node) {
         return Err(Failure::new(
             Exit::Degraded,
-            format!("{name} did not come up with the new settings, and does not answer"),
+            format!("{name} did not come up with the new settings, and does not respond"),
             why,
-            "look into its log, and start it: it tries the new settings for 5 minutes, and then takes the old ones back; \
-             members that were well keep the new ones, the others have the old ones",
+            "check its log and start it: it tries the new settings for 5 minutes, then rolls back; members \
+             that were healthy keep the new ones, the others have the old ones",
         ));
     }
     Err(Failure::new(
         Exit::Degraded,
-        format!("{name} did not come up well with the new settings, and has the old ones again"),
+        format!("{name} was not healthy with the new settings, and has rolled back"),
         why,
-        "members that were well keep the new ones, the others have the old ones; mend the file, and push it again",
+        "members that were healthy keep the new ones, the others have the old ones; fix the file and push it \
+         again",
     ))
 }
 
@@ -304,7 +305,7 @@ async fn check_all(
         return Ok(results);
     }
     let what = "nothing was changed: the settings cannot be used everywhere";
-    Err(Failure::new(Exit::Config, what, mistakes.join("\n"), "mend them, or choose members with --to LABEL"))
+    Err(Failure::new(Exit::Config, what, mistakes.join("\n"), "fix them, or choose members with --to LABEL"))
 }
 
 /// Has every member store the settings, or none.

@@ -64,10 +64,10 @@ impl Rolling {
 /// What is still missing.
 pub(super) fn is_well(before: &MemberRow, now: Option<&MemberRow>) -> Result<(), String> {
     let is_there = now.filter(|row| row.state.parse().is_ok_and(|state: Standing| state == Standing::Alive));
-    let state = is_there.and_then(|row| row.member.as_ref()).ok_or("the others do not hear of it")?;
+    let state = is_there.and_then(|row| row.member.as_ref()).ok_or("the other members do not see it")?;
     let Some(old) = &before.member else { return Ok(()) };
     if state.epoch <= old.epoch || state.draining {
-        return Err("it has not started again".to_owned());
+        return Err("it has not restarted".to_owned());
     }
     let on_demand = |model: &ModelInfo| model.engine.as_ref().is_some_and(|engine| engine.on_demand);
     let serves = |model: &&ModelInfo| model.state == ModelState::Ready || on_demand(model);

@@ -103,7 +103,7 @@ fn a_member_is_meant_by_its_name_or_by_the_beginning_of_its_id() {
     assert_eq!(label(&rows, &rows[0]), "press");
 
     rows[1].name = "press".to_owned();
-    assert!(select(&rows, "press").unwrap_err().text().contains("more of the id"));
+    assert!(select(&rows, "press").unwrap_err().text().contains("longer id prefix"));
     assert_eq!(label(&rows, &rows[1]), format!("press {}", rows[1].node.short()));
 }
 

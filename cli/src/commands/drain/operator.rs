@@ -97,7 +97,7 @@ impl Operator {
 
 /// An admin for this command, where the authority's key is on this machine.
 fn admin(config: &Config, passphrase: &PassphraseArgs) -> Result<Option<Credentials>, Failure> {
-    let what = "cannot make an admin for this command";
+    let what = "cannot create an admin identity for this command";
     let fail = |error: AuthorityError| unusable_authority(what, &error);
     let directory = config.data_dir().join(AUTHORITY_DIRECTORY);
     let authority = match Authority::is_locked(&directory) {
@@ -120,7 +120,7 @@ fn admin(config: &Config, passphrase: &PassphraseArgs) -> Result<Option<Credenti
 fn nobody_here() -> Failure {
     Failure::new(
         Exit::Failure,
-        "there is no member that this identity is of",
+        "this identity does not belong to a member",
         "without a name, the member of this machine is meant",
         "name one: `lineside members` lists them",
     )
@@ -129,11 +129,11 @@ fn nobody_here() -> Failure {
 fn nobody_may(name: &str) -> Failure {
     Failure::new(
         Exit::Failure,
-        format!("this machine may not give {name} orders"),
-        "that is for an admin, or for a command on the machine itself",
+        format!("this machine may not send commands to {name}"),
+        "that needs an admin, or a command on the machine itself",
         format!(
-            "run this on {name}, or on the machine with the authority's key; or make an admin there with `lineside certs \
-             admin --out DIR`, and add --identity DIR here"
+            "run this on {name} or on the CA host; or create an admin there with `lineside certs admin --out \
+             DIR`, and add --identity DIR here"
         ),
     )
 }
@@ -147,18 +147,18 @@ fn is_gone(row: &MemberRow, error: &AskError) -> bool {
 /// An order to a member that is not there.
 fn gone(name: &str, row: &MemberRow, order: &str) -> Failure {
     let remedy = match order {
-        method::MEMBER_DRAIN => "nothing is left to do: no calls go to it, and it can be switched off",
+        method::MEMBER_DRAIN => "nothing is left to do: it gets no requests, and can be switched off",
         _ => {
-            "start it again first; whether it is cordoned then is the file state/cordoned in its data directory, which may \
-             be made or removed by hand while it does not run"
+            "start it first; or, while it is stopped, create or remove the file state/cordoned in its data \
+             directory"
         }
     };
     let why = match row.state.as_str() {
         "left" => "it has left the cluster",
-        "revoked" => "it was shut out of the cluster",
-        _ => "it is down: nobody in the cluster hears of it",
+        "revoked" => "it was revoked",
+        _ => "it is down: no member can reach it",
     };
-    Failure::new(Exit::Failure, format!("{name} is not there to take the order"), why, remedy)
+    Failure::new(Exit::Failure, format!("{name} cannot receive the command"), why, remedy)
 }
 
 /// Why an order was not taken, as the end of a command.
@@ -169,17 +169,17 @@ fn refused(error: &AskError, order: &'static str) -> Failure {
         }
         AskError::Refused { fault, .. } if fault.code == FaultCode::Internal => Failure::new(
             Exit::Degraded,
-            "the order is in force, and was not kept",
+            "the command took effect, but was not saved",
             &fault.message,
-            "free space there, or see its log; then give the order once more",
+            "free disk space there, or see its log; then repeat the command",
         ),
         AskError::Refused { fault, .. } if fault.code == FaultCode::MethodNotFound => Failure::new(
             Exit::Failure,
-            "nothing was changed: that member knows no such order",
+            "nothing was changed: that member does not support the command",
             &fault.message,
             match order {
-                method::MEMBER_DRAIN => "it is of an earlier release: end it with SIGTERM on its machine",
-                _ => "it is of an earlier release: bring it to this one first",
+                method::MEMBER_DRAIN => "it runs an earlier release: stop it with SIGTERM on its machine",
+                _ => "it runs an earlier release: upgrade it first",
             },
         ),
         _ => not_answered(error),
@@ -196,7 +196,7 @@ mod tests {
         let mut row = rows::row("weld", Vec::new());
         let silent = AskError::Broken { node: row.node, reason: "no answer".to_owned() };
         assert!(!is_gone(&row, &silent), "the others see it alive: the network is to blame");
-        for (state, why) in [("down", "is down"), ("left", "has left"), ("revoked", "was shut out")] {
+        for (state, why) in [("down", "is down"), ("left", "has left"), ("revoked", "was revoked")] {
             row.state = state.to_owned();
             assert!(is_gone(&row, &silent) && !is_gone(&row, &AskError::NoMember));
             let told = gone("weld", &row, method::MEMBER_CORDON).text();

@@ -35,7 +35,7 @@ pub(super) async fn until_left(
     row: &MemberRow,
     within: Duration,
 ) -> Result<bool, Failure> {
-    let mut stop = Stop::listen().or_fail(Exit::Failure, "signals cannot be taken over", "")?;
+    let mut stop = Stop::listen().or_fail(Exit::Failure, "cannot install signal handlers", "")?;
     tokio::select! {
         outcome = waited(client, name, row, within) => outcome,
         () = stop.asked() => Err(broken_off(name)),
@@ -54,12 +54,12 @@ async fn waited(client: &Client, name: &str, row: &MemberRow, within: Duration) 
                 return Err(late(name, seen, within));
             }
             DrainProgress::Works(_) | DrainProgress::Silent if told == Some(seen) => {}
-            DrainProgress::Works(0) => progress.stage(format_args!("{name} leaves: no calls are left")),
+            DrainProgress::Works(0) => progress.stage(format_args!("{name} is draining: no calls are left")),
             DrainProgress::Works(number) => {
                 let finishes = calls(number);
-                progress.stage(format_args!("{name} leaves: it finishes {finishes}"));
+                progress.stage(format_args!("{name} is draining: it finishes {finishes}"));
             }
-            DrainProgress::Silent => progress.stage(format_args!("{name} does not answer any more")),
+            DrainProgress::Silent => progress.stage(format_args!("{name} no longer responds")),
         }
         told = Some(seen);
         sleep(ASK_EVERY).await;
@@ -110,24 +110,25 @@ fn calls(number: u32) -> String {
 fn broken_off(name: &str) -> Failure {
     Failure::new(
         Exit::Degraded,
-        format!("{name} goes on leaving, and nobody waits for it"),
-        "a drain cannot be taken back",
-        "look with `lineside members`; start it again when it has ended",
+        format!("stopped waiting, but {name} keeps draining"),
+        "a drain cannot be undone",
+        "check with `lineside members`; start it again when it has exited",
     )
 }
 
 fn late(name: &str, seen: DrainProgress, within: Duration) -> Failure {
     let why = match seen {
-        DrainProgress::Works(number) => format!("it still has {}, and goes on finishing them", calls(number)),
+        DrainProgress::Works(number) => format!("it still has {}, and keeps running them", calls(number)),
         DrainProgress::Silent | DrainProgress::Left | DrainProgress::Restarted => {
-            "it does not answer, and nobody heard its goodbye".to_owned()
+            "it does not respond, and has not announced that it left".to_owned()
         }
     };
     Failure::new(
         Exit::Degraded,
         format!("{name} has not left within {within:?}"),
         why,
-        "look again with `lineside members`; SIGTERM twice on its machine ends it at once, and loses what runs",
+        "check again with `lineside members`; a second SIGTERM on its machine stops it immediately, and \
+         aborts running requests",
     )
 }
 
@@ -158,6 +159,6 @@ mod tests {
         assert_eq!(of_the_others(&now, &before), DrainProgress::Restarted);
         assert!(late("press", DrainProgress::Works(3), ASK_EVERY).text().contains("3 calls"));
         assert!(late("press", DrainProgress::Works(1), ASK_EVERY).text().contains("1 call,"));
-        assert!(broken_off("press").text().contains("press goes on leaving"));
+        assert!(broken_off("press").text().contains("press keeps draining"));
     }
 }

@@ -39,7 +39,8 @@ impl GivenInput {
         let value = match value.strip_prefix('@') {
             Some(file) => InputSource::File(PathBuf::from(file)),
             None => InputSource::Json(serde_json::from_str(value).map_err(|error| {
-                format!("the value of {name} is no JSON ({error}); for a text write {name}='\"text\"', for a file {name}=@FILE")
+                format!("the value of {name} is not valid JSON ({error}); for a string write {name}='\"text\"', for \
+                 a file {name}=@FILE")
             })?),
         };
         Ok(Self { name, value })
@@ -59,7 +60,7 @@ impl GivenShape {
         let (name, dims) = named(text, "a=1,16")?;
         let dims = dims.split(',').map(|dim| dim.trim().parse()).collect::<Result<_, _>>();
         let dims =
-            dims.map_err(|_| format!("the shape of {name} is a list of whole numbers, such as 1,16"))?;
+            dims.map_err(|_| format!("the shape of {name} must be a list of integers, such as 1,16"))?;
         Ok(Self { name, dims })
     }
 }
@@ -80,7 +81,7 @@ pub(super) fn tensors(
     let takes = || super::takes(model);
     let usage = |what: String, why: &str| Failure::new(Exit::Usage, what, why, takes());
     if let Some(shape) = shapes.iter().find(|shape| inputs.iter().all(|input| input.name != shape.name)) {
-        return Err(usage(format!("--shape {} belongs to no --input", shape.name), ""));
+        return Err(usage(format!("--shape {} has no matching --input", shape.name), ""));
     }
     let missing: Vec<_> = model
         .inputs
@@ -113,7 +114,8 @@ fn tensor(given: &InputSource, shape: Option<&[u64]>, spec: &TensorSpec) -> Resu
                 return raw(bytes, shape, spec);
             }
             let text = text::read(bytes).map_err(|error| format!("{} {error}", path.display()))?;
-            serde_json::from_str(&text).map_err(|error| format!("{} is no JSON: {error}", path.display()))?
+            serde_json::from_str(&text)
+                .map_err(|error| format!("{} is not valid JSON: {error}", path.display()))?
         }
     };
     let mut elements = Vec::new();
@@ -148,8 +150,8 @@ fn raw(bytes: Vec<u8>, shape: Option<&[u64]>, spec: &TensorSpec) -> Result<Tenso
         Some(width) => {
             if !bytes.len().is_multiple_of(width) {
                 return Err(format!(
-                    "{} bytes are no whole number of {} ({width} bytes each); a file is read as JSON if its name ends \
-                     in .json",
+                    "{} bytes are not a whole number of {} ({width} bytes each); a file is read as JSON if \
+                     its name ends in .json",
                     bytes.len(),
                     spec.datatype
                 ));
@@ -175,7 +177,7 @@ fn flatten<'a>(value: &'a Value, elements: &mut Vec<&'a Value>, depth: usize) ->
     for row in rows {
         let dims = flatten(row, elements, depth + 1)?;
         match &inner {
-            Some(before) if *before != dims => return Err("its rows are not of one length".to_owned()),
+            Some(before) if *before != dims => return Err("its rows differ in length".to_owned()),
             Some(_) => {}
             None => inner = Some(dims),
         }
@@ -220,7 +222,7 @@ fn encode(elements: &[&Value], datatype: Datatype) -> Result<Bytes, String> {
 
 fn wrong(value: &Value, datatype: Datatype) -> String {
     let shown: String = value.to_string().chars().take(40).collect();
-    format!("{shown} is no {datatype}")
+    format!("{shown} is not a valid {datatype}")
 }
 
 /// Appends one number; `None` when it is none of this type, or out of its range.
@@ -298,15 +300,15 @@ mod tests {
     fn what_does_not_fit_is_named() {
         let error = |json, datatype, shape: &[i64]| read_as(json, datatype, shape).unwrap_err();
         assert!(error("[1,2,3]", Datatype::Fp32, &[-1, 2]).contains("--shape"));
-        assert_eq!(error("[[1,2],[3]]", Datatype::Fp32, &[-1, 2]), "its rows are not of one length");
-        assert_eq!(error("[1,256]", Datatype::Uint8, &[-1]), "256 is no UINT8");
-        assert_eq!(error("[1.5]", Datatype::Int32, &[-1]), "1.5 is no INT32");
-        assert_eq!(error("[-1]", Datatype::Uint64, &[-1]), "-1 is no UINT64");
-        assert!(error("[1e39]", Datatype::Fp32, &[-1]).ends_with("is no FP32"));
-        assert_eq!(error("[70000]", Datatype::Fp16, &[-1]), "70000 is no FP16");
-        assert_eq!(error("[2]", Datatype::Bool, &[-1]), "2 is no BOOL");
-        assert_eq!(error("[1]", Datatype::Bytes, &[-1]), "1 is no BYTES");
-        assert!(error("abc", Datatype::Bytes, &[-1]).contains("no JSON"));
+        assert_eq!(error("[[1,2],[3]]", Datatype::Fp32, &[-1, 2]), "its rows differ in length");
+        assert_eq!(error("[1,256]", Datatype::Uint8, &[-1]), "256 is not a valid UINT8");
+        assert_eq!(error("[1.5]", Datatype::Int32, &[-1]), "1.5 is not a valid INT32");
+        assert_eq!(error("[-1]", Datatype::Uint64, &[-1]), "-1 is not a valid UINT64");
+        assert!(error("[1e39]", Datatype::Fp32, &[-1]).ends_with("is not a valid FP32"));
+        assert_eq!(error("[70000]", Datatype::Fp16, &[-1]), "70000 is not a valid FP16");
+        assert_eq!(error("[2]", Datatype::Bool, &[-1]), "2 is not a valid BOOL");
+        assert_eq!(error("[1]", Datatype::Bytes, &[-1]), "1 is not a valid BYTES");
+        assert!(error("abc", Datatype::Bytes, &[-1]).contains("not valid JSON"));
         assert!(error("[[[[[[[[[1]]]]]]]]]", Datatype::Fp32, &[-1]).contains("nested"));
     }
 

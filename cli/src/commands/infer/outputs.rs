@@ -56,7 +56,7 @@ pub(super) fn text(
     let mut lines = prediction.map_or_else(|| answer.outputs().iter().map(line).collect(), image::lines);
     let time = |time: Duration| time_us(micros(time));
     lines.push(format!(
-        "{} version {} on {node_name}, tries {}, queued {}, ran {}, in all {}",
+        "{} version {} on {node_name}, attempts {}, queued {}, ran {}, total {}",
         answer.model,
         answer.version,
         answer.attempts,

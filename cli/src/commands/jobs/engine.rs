@@ -45,10 +45,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 const EXAMPLES: &str = "\
 Examples:
   lineside jobs engine add press weld paint   jobs survive the loss of any of the three
-  lineside jobs engine add press weld hall    paint is lost: hall takes its place, and is filled by the others
-  lineside jobs engine remove                 ends it; where two of three were lost, `add` begins anew behind it
-  lineside jobs engine                        who keeps copies, and how each of them is
-Any member will do, also one on a PC without models. The exit code is 3 while something is wrong.";
+  lineside jobs engine add press weld hall    paint is lost: hall replaces it and catches up
+  lineside jobs engine remove                 turns replication off; if two of three are lost, `add` again
+  lineside jobs engine                        shows the replication servers and their health
+Any member will do, even a PC without models. Exits with 3 while there is a problem.";
 
 /// `lineside jobs engine`.
 #[derive(Debug, Args)]
@@ -64,15 +64,15 @@ pub(super) struct EngineArgs {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Have these members keep copies of all jobs: three, so that one can be lost
+    /// Replicate all jobs on these members; three tolerate the loss of one
     Add(AddArgs),
-    /// Have no member keep copies any more
+    /// Turn job replication off
     Remove(ChangeArgs),
 }
 
 #[derive(Debug, Args)]
 struct AddArgs {
-    /// All members that are to keep copies, by name: one, three or five
+    /// The names of all replicating members: one, three or five
     #[arg(required = true, value_name = "MEMBER")]
     members: Vec<String>,
     #[command(flatten)]
@@ -129,16 +129,16 @@ async fn change(client: &Client, wanted: &[String], known: JobsConfig, output: F
     if members.is_empty() {
         push(client, rows, None, &settings(&[], Some("none")), false, &mut progress).await?;
         drop(progress);
-        output::note("jobs are on the disk of one machine alone from now on");
+        output::note("job replication is off: each job is stored on one machine only");
         return show(&[], rows, output);
     }
     let is_managed = !before.servers.is_empty();
     tell(client, rows, &members, (known.engine_secret, &before), &mut progress).await?;
-    progress.stage(format_args!("all members know that {} keep copies of jobs", members.join(", ")));
+    progress.stage(format_args!("all members know that {} replicate jobs", members.join(", ")));
     let alive: Vec<_> = members.iter().filter(|name| is_there(rows, name)).collect();
     let settled_for = if is_managed { CURRENT_FOR } else { Duration::ZERO };
     let engines = until_copied(client, &members, &alive, settled_for, &mut progress).await?;
-    progress.stage("jobs are copied, also those that were waiting");
+    progress.stage("jobs are replicated, including those that were waiting");
     drop(progress);
     show(&engines, rows, output)?;
     // Those that are away may be replaced next: it is no failure of this step.
@@ -176,7 +176,7 @@ async fn possible_change(
         match replace::check(&before, &members, &rows) {
             Ok(()) => return Ok(Change { rows, before, members }),
             Err(_) if may_agree && Instant::now() < until => {
-                progress.step("the servers do not agree yet on who has the copies");
+                progress.step("the servers have not agreed on the replicas yet");
                 sleep(LOOK_EVERY).await;
             }
             Err(refused) => return Err(refused),
@@ -207,10 +207,10 @@ async fn tell(
                 Err(Failure::new(
                     Exit::Failure,
                     "nothing was changed",
-                    "some members came later and do not know the secret of those that keep copies, and neither does this machine",
+                    "some members joined later and lack the job replication secret, and so does this machine",
                     format!(
-                        "run this on one of them: {}. If none of them knows it, `lineside jobs engine remove` and `add` begin \
-                         anew",
+                        "run this on one of them: {}. If none of them has it, start over with `lineside jobs \
+                         engine remove` and `add`",
                         members.join(", ")
                     ),
                 ))
@@ -231,7 +231,7 @@ fn settings(members: &[String], secret: Option<&str>) -> String {
 fn check_count(members: &[String]) -> Result<(), Failure> {
     let (why, remedy) = match members {
         [one, other] if one != other => (
-            "two servers cannot outvote a failure: a third one has to vote".to_owned(),
+            "two servers have no quorum after a failure: a third one is needed".to_owned(),
             format!(
                 "name a third member: any PC will do, also one without models that runs `lineside gateway` or `lineside \
                  node`: lineside jobs engine add {one} {other} NAME"
@@ -267,11 +267,11 @@ fn check_members(rows: &[MemberRow], wanted: &[String], before: &[String]) -> Re
             }
             0 => (
                 format!("{name} is away ({})", named[0].state),
-                format!("start {name}, or name another member in its place"),
+                format!("start {name}, or name another member instead"),
             ),
             _ => (
                 format!("several members have the name {name}"),
-                "give each a name of its own (member.name), and restart them".to_owned(),
+                "give each a unique name (member.name), and restart them".to_owned(),
             ),
         };
         return Err(Failure::new(Exit::Failure, "nothing was changed", why, remedy));
@@ -318,10 +318,10 @@ async fn until_copied(
                     if *since.get_or_insert_with(Instant::now) + settled_for <= Instant::now() {
                         return Ok(engines);
                     }
-                    progress.step("the new server may still have to be filled");
+                    progress.step("the new server may still be catching up");
                     continue;
                 }
-                None => "no gateway copies jobs yet".to_owned(),
+                None => "no gateway replicates jobs yet".to_owned(),
                 Some(waits) => waits,
             },
             Err(failure) => failure.why().to_owned(),
@@ -330,9 +330,9 @@ async fn until_copied(
         if until <= Instant::now() {
             return Err(Failure::new(
                 Exit::Degraded,
-                "the members have the new settings, and jobs are not copied yet",
+                "the members have the new settings, but jobs are not replicated yet",
                 waits,
-                "`lineside jobs engine` says how each server is, and what to do",
+                "`lineside jobs engine` shows each server's state and a fix",
             ));
         }
         progress.step(waits);

@@ -103,14 +103,15 @@ fn gateway_lines(http: SocketAddr, grpc: Option<SocketAddr>, login: Option<&str>
     let key = if gateway.keys == KeysMode::Required { " -H \"X-Api-Key: KEY\"" } else { "" };
     let _ = writeln!(
         lines,
-        "  page      {scheme}://{http}/   machines, models and requests, from any computer that reaches this one"
+        "  web UI    {scheme}://{http}/   machines, models and requests, from any computer that reaches this \
+         one"
     );
     if let Some(login) = login {
         let ip =
             if gateway.http.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { gateway.http.ip() };
         let here = SocketAddr::new(ip, http.port());
         let minutes = LOGIN_LIFETIME.as_secs() / 60;
-        let _ = writeln!(lines, "            to change things, from this machine and for {minutes} minutes:");
+        let _ = writeln!(lines, "            to log in, from this machine and within {minutes} minutes:");
         let _ = writeln!(lines, "            {scheme}://{here}/#login={login}");
     }
     let _ = writeln!(lines, "  try       curl{key} {scheme}://{http}/v2/models");
@@ -145,8 +146,8 @@ fn models(
     let (serve, rest): (Vec<_>, Vec<_>) = models.iter().partition(|model| model.state == ModelState::Ready);
     let count = match (serve.len(), is_ready) {
         (0, true) if rest.is_empty() => "none yet: copy one".to_owned(),
-        (serve, true) => format!("{serve} serve; copy more"),
-        (serve, false) => format!("{serve} serve, others are still being loaded; copy more"),
+        (serve, true) => format!("{serve} ready; copy more"),
+        (serve, false) => format!("{serve} ready, others are still being loaded; copy more"),
     };
     let mut text = if is_fetching {
         "  models    fetching them from the cluster; `lineside models copies` shows the progress\n".to_owned()
@@ -161,7 +162,7 @@ fn models(
         refused.iter().map(|RefusedEntry { path, reason }| (path.display().to_string(), reason.clone()));
     let missing: Vec<_> = missing.chain(others).collect();
     for (what, why) in missing.iter().take(NAMED_MAX) {
-        let line = format!("            {what} does not: {why}").replace(|c: char| c.is_control(), "?");
+        let line = format!("            {what} is not served: {why}").replace(|c: char| c.is_control(), "?");
         let _ = writeln!(text, "{line}");
     }
     if missing.len() > NAMED_MAX {
@@ -173,12 +174,12 @@ fn models(
 /// How others become members, and where to look.
 fn tail(origin: IdentityOrigin, has_authority: bool, has_line: bool, config: &Config) -> String {
     let flag = config.data_dir_flag();
-    let mut text = format!("  look      lineside status{flag}\n");
+    let mut text = format!("  status    lineside status{flag}\n");
     if origin == IdentityOrigin::Created {
         let authority = config.data_dir().join(AUTHORITY_DIRECTORY);
         let _ = writeln!(
             text,
-            "  keep      a copy of {}: the authority of this new cluster",
+            "  back up   {}: the certificate authority (CA) of this new cluster",
             authority.display()
         );
     }
@@ -186,13 +187,13 @@ fn tail(origin: IdentityOrigin, has_authority: bool, has_line: bool, config: &Co
         let minutes = TOKEN_LIFETIME.as_secs() / 60;
         let _ = writeln!(
             text,
-            "\n  A further machine joins with the line below, pasted there within {minutes} minutes. For each one more: \
-             lineside token create{flag}"
+            "\n  To add a machine, run the command below on it within {minutes} minutes. For each further \
+             one: lineside token create{flag}"
         );
     } else if has_authority {
         let _ = writeln!(
             text,
-            "  join      a line for each further machine is made by: lineside token create{flag}"
+            "  join      create a join command for each further machine: lineside token create{flag}"
         );
     }
     text
@@ -220,9 +221,9 @@ mod tests {
         let refused =
             RefusedEntry { path: "a model.onnx".into(), reason: "it cannot name a model".to_owned() };
         let text = models(&found, &[refused], true, false, "/m");
-        assert!(text.starts_with("  models    1 serve; copy more to /m/NAME/1/model.onnx\n"), "{text}");
-        assert!(text.contains("weld 2 does not: not an? ONNX model\n"), "{text}");
-        assert!(text.contains("a model.onnx does not: it cannot name a model\n"), "{text}");
+        assert!(text.starts_with("  models    1 ready; copy more to /m/NAME/1/model.onnx\n"), "{text}");
+        assert!(text.contains("weld 2 is not served: not an? ONNX model\n"), "{text}");
+        assert!(text.contains("a model.onnx is not served: it cannot name a model\n"), "{text}");
         assert!(models(&[], &[], true, false, "/m").contains("none yet: copy one to /m/"));
         let many: Vec<_> = (0..20).map(|n| info(&format!("m{n}"), ModelState::Unavailable, None)).collect();
         assert!(models(&many, &[], true, false, "/m").contains("and 12 more: lineside models"));

@@ -30,8 +30,8 @@ pub(super) struct ChangeArgs {
     /// Only this version [default: all]
     #[arg(long = "version", id = "model_version", value_name = "N")]
     version: Option<ModelVersion>,
-    /// Only on this node: its name or the beginning of its id; may be given several times [default: every node that has
-    /// the model; to load, every node that has its file]
+    /// Only on this node, by name or id prefix; repeatable [default: every node that has the model, or to load, its
+    /// file]
     #[arg(long)]
     node: Vec<String>,
     #[command(flatten)]
@@ -186,7 +186,8 @@ async fn ask(
     let (absent, models, error) = match answer {
         Ok(list) => (false, list.models, None),
         Err(AskError::Late { within }) => {
-            let text = format!("no answer within {within:?}; it may still be at work: see `lineside models`");
+            let text =
+                format!("no response within {within:?}; it may still be working: see `lineside models`");
             (false, Vec::new(), Some(text))
         }
         Err(AskError::Refused { fault, .. }) if fault.code == FaultCode::ModelNotFound => {
@@ -209,7 +210,7 @@ async fn ask(
 fn not_there(model: &ModelName, version: Option<ModelVersion>) -> String {
     let what = version.map_or_else(String::new, |version| format!(" version {version}"));
     format!(
-        "it has no {model}{what}; to have it, put {model}.onnx or {model}/VERSION/model.onnx into its models directory"
+        "it has no {model}{what}; put {model}.onnx or {model}/VERSION/model.onnx into its model repository"
     )
 }
 

@@ -25,10 +25,10 @@ pub(super) struct CheckArgs {
     /// The model repository, or one model file in it
     #[arg(value_name = "DIRECTORY|FILE")]
     path: PathBuf,
-    /// Show every setting of each model, too, and what is known of its files
+    /// Also show each model's settings and file details
     #[arg(short, long)]
     verbose: bool,
-    /// Open, run and measure what would serve, too, with ONNX Runtime as a node would find it
+    /// Also load, run and measure the models with ONNX Runtime, as a node would
     #[arg(long)]
     run: bool,
     /// The ONNX Runtime library [default: searched for]
@@ -52,7 +52,7 @@ impl CheckArgs {
         let examination = examination.map_err(|error| {
             let remedy =
                 "name a directory of models, NAME/VERSION/model.onnx or NAME.onnx, or one of these files";
-            Failure::new(Exit::Failure, "cannot look at the models", error, remedy)
+            Failure::new(Exit::Failure, "cannot check the models", error, remedy)
         })?;
         match self.format.output {
             Format::Json => output::json(&examination)?,
@@ -66,7 +66,7 @@ impl CheckArgs {
             }
         }
         if examination.models.is_empty() && examination.refused.is_empty() {
-            output::note("there are no models: they lie at NAME/VERSION/model.onnx or NAME.onnx");
+            output::note("there are no models: expected NAME/VERSION/model.onnx or NAME.onnx");
         } else if opening.is_none() {
             let more = if self.verbose { "" } else { "; -v shows their settings" };
             output::note(format_args!(
@@ -146,7 +146,7 @@ fn details(examination: &Examination, has_settings: bool) -> String {
             _ if settings.is_empty() => continue,
             Some(source) => source.as_str(),
             None if !is_usable => continue,
-            None => "no file: all as by default",
+            None => "no file: all defaults",
         };
         comment(&mut text, &format!("\n# {name}: settings from "), from);
         for warning in warnings {

@@ -58,7 +58,7 @@ impl CopiesArgs {
                 Format::Json => output::json(&contents)?,
                 Format::Table if contents.is_empty() => {
                     output::note(
-                        "no member shares a model: `lineside models` lists what each serves by itself",
+                        "no member distributes a model: `lineside models` lists what each serves locally",
                     );
                 }
                 Format::Table => output::data(table(&contents))?,
@@ -141,7 +141,7 @@ pub(super) fn placement(rows: &[MemberRow], name: &ModelName) -> String {
     let mut reasons =
         holders.filter(|own| own.name == *name && own.copies == asked && !own.why_more.is_empty());
     if let Some(ModelCopy { why_more, .. }) = reasons.next() {
-        let _ = writeln!(text, "  {asked} machines shall have it for its load: {why_more}");
+        let _ = writeln!(text, "  {asked} replicas are needed for its load: {why_more}");
     }
     text
 }

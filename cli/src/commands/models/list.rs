@@ -181,9 +181,9 @@ fn engine(text: &mut String, engine: &EngineInfo, slots: u32) {
     match language {
         Some(TextModel { context, rows, token_bytes, chats, keeps_schemas: _, calls_tools }) => {
             let does = match (*chats, *calls_tools) {
-                (true, true) => "answers messages, calls tools",
-                (true, false) => "answers messages",
-                (false, _) => "goes on with texts",
+                (true, true) => "chat, tool calling",
+                (true, false) => "chat",
+                (false, _) => "text completion",
             };
             let texts =
                 format!("{does}, {rows} at once, of at most {context} tokens of {} each", size(*token_bytes));
@@ -201,26 +201,26 @@ fn engine(text: &mut String, engine: &EngineInfo, slots: u32) {
     line(text, 2, "cache", &some(*cache_bytes_max));
     let priorities = match priority_levels {
         0 => String::new(),
-        levels => format!("{levels}, {default_priority} where a request names none"),
+        levels => format!("{levels}, {default_priority} by default"),
     };
     line(text, 2, "priorities", &priorities);
     line(
         text,
         2,
         "rows",
-        &if *rows_max == 0 { String::new() } else { format!("at most {rows_max} a request") },
+        &if *rows_max == 0 { String::new() } else { format!("at most {rows_max} per request") },
     );
     if let Some(rollout) = rollout {
         let state = match rollout.state {
-            RolloutState::Running => "proves itself beside",
-            RolloutState::Proved => "has proved itself beside",
-            RolloutState::Back => "went back to",
+            RolloutState::Running => "is a canary beside",
+            RolloutState::Proved => "passed its canary beside",
+            RolloutState::Back => "was rolled back to",
         };
         line(text, 2, "rollout", &format!("{state} version {}", rollout.from));
     }
     line(text, 2, "versions", &versions.as_ref().map(ToString::to_string).unwrap_or_default());
     line(text, 2, "sequences", if *stateful { "their state is kept here" } else { "" });
-    line(text, 2, "on demand", if *on_demand { "loaded when it is asked for" } else { "" });
+    line(text, 2, "on demand", if *on_demand { "loaded on its first request" } else { "" });
     line(text, 2, "files", &format!("{}, sha256 {sha256}", size(*file_bytes)));
     for warning in warnings {
         line(text, 2, "warning", warning);
@@ -230,9 +230,9 @@ fn engine(text: &mut String, engine: &EngineInfo, slots: u32) {
 /// How requests are joined, in words.
 pub(super) fn joined(engine: &EngineInfo) -> String {
     if let Some(text) = &engine.text {
-        return format!("up to {} texts at once", text.rows);
+        return format!("up to {} concurrent generations", text.rows);
     }
-    let Some(batching) = &engine.batching else { return "each request runs alone".to_owned() };
+    let Some(batching) = &engine.batching else { return "no batching".to_owned() };
     let mut text = format!("up to {} rows", batching.max_size);
     if batching.max_delay_us > 0 {
         let _ = write!(text, ", waiting {} us for more", batching.max_delay_us);

@@ -49,12 +49,12 @@ impl PullArgs {
             let copies: Vec<_> = copies.collect();
             let Some((_, newest)) = copies.iter().max_by_key(|(_, copy)| (copy.serves, copy.version)) else {
                 let version = version.map(|version| format!(" version {version}")).unwrap_or_default();
-                let what = format!("no member that shares its models has {model}{version}");
+                let what = format!("no member that distributes models has {model}{version}");
                 return Err(Failure::new(
                     Exit::Failure,
                     what,
                     "",
-                    "`lineside models copies` lists what there is",
+                    "`lineside models copies` lists the replicas",
                 ));
             };
             let holders =
@@ -70,7 +70,7 @@ impl PullArgs {
                 )
             };
             if target.exists() {
-                return Err(cannot("it is there already".to_owned()));
+                return Err(cannot("it already exists".to_owned()));
             }
             let mut progress = Progress::start(format.output == Format::Json);
             Box::pin(write(client, newest, &holders, &directory, &mut progress)).await.map_err(cannot)?;
@@ -109,7 +109,7 @@ async fn write(
             let bytes = ask_piece(client, holders, params).await?;
             partial.write(piece, &bytes).map_err(|error| error.to_string())?;
         }
-        progress.step(format_args!("piece {} of {}", piece + 1, partial.manifest.pieces()));
+        progress.step(format_args!("chunk {} of {}", piece + 1, partial.manifest.pieces()));
     }
     let stored = partial.finish().map_err(|error| error.to_string())?;
     let model = directory.join(copy.name.as_str());
@@ -130,7 +130,7 @@ async fn write(
 
 /// Asks one after the other until somebody gives a piece. It comes in parts, spread over the time that the sender allows.
 async fn ask_piece(client: &Client, holders: &[&MemberRow], params: PieceParams) -> Result<Bytes, String> {
-    let mut why = "nobody has it".to_owned();
+    let mut why = "no member has it".to_owned();
     for row in holders {
         let to = Destination { node: row.node, address: row.address };
         let call = Outbound::new(method::MODELS_PIECE, params);
@@ -138,7 +138,7 @@ async fn ask_piece(client: &Client, holders: &[&MemberRow], params: PieceParams)
         match timeout(RESPONSE_TIMEOUT, joined_payloads(parts, PIECE_BYTES as usize)).await {
             Ok(Ok(piece)) => return Ok(piece),
             Ok(Err(reason)) => why = reason,
-            Err(_) => why = format!("{} does not answer", row.name),
+            Err(_) => why = format!("{} does not respond", row.name),
         }
     }
     Err(why)
@@ -151,7 +151,7 @@ async fn ask<P: Serialize + Copy, R: serde::de::DeserializeOwned>(
     method: &'static str,
     params: P,
 ) -> Result<(R, Bytes), String> {
-    let mut why = "nobody has it".to_owned();
+    let mut why = "no member has it".to_owned();
     for row in holders {
         let to = Destination { node: row.node, address: row.address };
         let call = client.pool().transport().call(to, Outbound::new(method, params));
@@ -161,7 +161,7 @@ async fn ask<P: Serialize + Copy, R: serde::de::DeserializeOwned>(
                 Err(fault) => why = fault.message,
             },
             Ok(Err(lost)) => why = lost.to_string(),
-            Err(_) => why = format!("{} does not answer", row.name),
+            Err(_) => why = format!("{} does not respond", row.name),
         }
     }
     Err(why)

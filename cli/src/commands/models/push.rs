@@ -40,13 +40,13 @@ pub(super) struct PushArgs {
     /// Its name [default: that of the file or directory]
     #[arg(long)]
     name: Option<ModelName>,
-    /// Its version [default: the next one, which takes over from the one before]
+    /// Its version [default: the next one, which replaces the current one]
     #[arg(long = "version", id = "model_version", value_name = "N")]
     version: Option<ModelVersion>,
     /// Push only these files, without the settings, labels and tokenizer of the version that serves
     #[arg(long)]
     no_inherit: bool,
-    /// Push it although it does not load with its settings, or loses a task of the version that serves
+    /// Push it even if it does not load with its settings, or loses a task of the serving version
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -77,7 +77,7 @@ impl PushArgs {
         let LocalVersion { name: own_name, mut files } =
             lineside_node::local_version(&path).map_err(|why| wrong(why, ""))?;
         let name = name.or(own_name).ok_or_else(|| {
-            let why = "a model cannot have the name of this file";
+            let why = "this file's name is not a valid model name";
             Failure::new(Exit::Usage, what.clone(), why, "give it another one with --name NAME")
         })?;
         connect.run_for(Some(method::MODELS_OFFER), async move |client| {
@@ -107,7 +107,7 @@ impl PushArgs {
             let push = Push { name, version, by: None, manifest, files: Arc::new(files), validate: !force };
             let mut progress = Progress::start(output == Format::Json);
             let (member, result) = Box::pin(send(client, &rows, &push, &mut progress)).await?;
-            progress.step(format_args!("{member} tries version {}", result.version));
+            progress.step(format_args!("{member} validates version {}", result.version));
             let newer = serves(client, &member, &push.name, result.version).await?;
             drop(progress);
             let pushed = Pushed {
@@ -137,7 +137,7 @@ impl Pushed {
             ));
         } else if format == Format::Table {
             output::note(format_args!(
-                "{name} version {version} serves on {member}; `lineside models copies` shows who copies it from there"
+                "{name} version {version} serves on {member}; `lineside models copies` shows its replicas"
             ));
         }
         if let Some(from) = from.filter(|from| format == Format::Table && from != version) {
@@ -205,7 +205,7 @@ async fn send(
                 if matches!(fault.code, FaultCode::LimitExceeded | FaultCode::Busy)
                     && targets.peek().is_some() =>
             {
-                progress.stage(format_args!("{member} does not take it: {}", fault.message));
+                progress.stage(format_args!("{member} rejected it: {}", fault.message));
             }
             Err(error) => break error,
         }
@@ -253,7 +253,8 @@ async fn serves(
                 format!("{name} version {version} is in the cluster, and does not serve on {member}"),
                 why,
                 format!(
-                    "what served before serves on; `lineside models rm {name} --version {version}` takes this one away again"
+                    "the previous version keeps serving; `lineside models rm {name} --version {version}` \
+                     removes this one"
                 ),
             )
         };

@@ -26,7 +26,7 @@ use crate::{
 pub(super) struct SignArgs {
     /// The model: an ONNX file, or a directory with one, its settings, labels and weights
     path: PathBuf,
-    /// The name that it will have in the cluster [default: that of the file or directory]
+    /// Its name in the cluster [default: that of the file or directory]
     #[arg(long)]
     name: Option<ModelName>,
     /// Sign only these files, for a push with --no-inherit or a copy into a repository
@@ -70,7 +70,7 @@ impl SignArgs {
         let fail = |why: String, remedy: &str| Failure::new(Exit::Failure, what.clone(), why, remedy);
         let local = lineside_node::local_version(&path).map_err(|why| fail(why, ""))?;
         let name = name.or_else(|| local.name.clone()).ok_or_else(|| {
-            fail("a model cannot have the name of this file".to_owned(), "name it with --name NAME")
+            fail("this file's name is not a valid model name".to_owned(), "name it with --name NAME")
         })?;
         let mut models = local.files.iter().filter(|(path, _)| {
             path.starts_with("version/") && (path.ends_with(".onnx") || path.ends_with(".gguf"))
@@ -119,7 +119,7 @@ fn inheritance(
         Ok(Exit::Ok)
     });
     if asked.is_err() {
-        output::note("no member says what a push would inherit, so only these files are signed");
+        output::note("no member reports what a push would inherit, so only these files are signed");
     }
     inheritance
 }

@@ -57,7 +57,7 @@ pub(super) struct RemoveArgs {
 pub(super) struct RollbackArgs {
     /// The model's name
     model: ModelName,
-    /// The version that shall serve, also one that was rolled back [default: the one before the current one]
+    /// The version to serve, which can be one that was rolled back [default: the previous one]
     #[arg(long, value_name = "N")]
     to: Option<ModelVersion>,
     #[command(flatten)]
@@ -95,8 +95,8 @@ impl RemoveArgs {
             match format.output {
                 Format::Json => output::json(&result.removals)?,
                 Format::Table => output::note(format_args!(
-                    "{model} version {} is removed: copies are deleted, what came by `models push` as well, and files \
-                     that people put into a repository stay there without serving",
+                    "{model} version {} is removed: replicas and pushed files are deleted, and files that \
+                     were copied into a repository stay there without serving",
                     joined(&removed)
                 )),
             }
@@ -123,23 +123,25 @@ impl VersionArgs {
         connect.run_for(Some(method::MODELS_REMOVE), async move |client| {
             let rows = members(client).await?.members;
             let params = RemoveParams { name: model.clone(), version, restore: true, all: false };
-            let result: RemoveResult = ask(client, sharing(&rows)?[0], method::MODELS_REMOVE, &params).await?;
+            let result: RemoveResult =
+                ask(client, sharing(&rows)?[0], method::MODELS_REMOVE, &params).await?;
             let restored = changed(&result);
             let states = || rows.iter().filter_map(|row| row.member.as_ref());
             let idle = states().filter_map(|member| member.shared.as_ref()?.idle.get(&model)).flatten();
             let listed = states().flat_map(|member| &member.models).filter(|own| own.name == model);
-            if !idle.copied().chain(listed.map(|own| own.version)).any(|version| restored.contains(&version)) {
+            if !idle.copied().chain(listed.map(|own| own.version)).any(|version| restored.contains(&version))
+            {
                 return Err(Failure::new(
                     Exit::Failure,
                     format!("no machine has the files of {model} any more"),
-                    "copies were deleted when it was removed, and nobody had put it into a repository by hand",
-                    "bring it in again: lineside models push FILE",
+                    "its replicas were deleted when it was removed, and no repository has it",
+                    "push it again: lineside models push FILE",
                 ));
             }
             match format.output {
                 Format::Json => output::json(&result.removals)?,
                 Format::Table => output::note(format_args!(
-                    "{model} version {} is back where its files still are",
+                    "{model} version {} is restored where its files still exist",
                     joined(&restored)
                 )),
             }
@@ -199,7 +201,7 @@ impl HistoryArgs {
             let result: DesiredResult =
                 ask(client, upgraded_target(&rows)?, method::MODELS_DESIRED, &params).await?;
             let Some(record) = result.models.first() else {
-                let what = format!("no member that shares its models has had {model}");
+                let what = format!("no member that distributes models has had {model}");
                 return Err(Failure::new(Exit::Failure, what, "", "`lineside models` lists the models"));
             };
             match format.output {
@@ -258,9 +260,9 @@ pub(super) fn sharing(rows: &[MemberRow]) -> Result<Vec<&MemberRow>, Failure> {
     if sharing.is_empty() {
         return Err(Failure::new(
             Exit::Failure,
-            "no member shares its models".to_owned(),
-            "each serves what lies in its own repository",
-            "set node.share = true on the nodes and start them again, or copy the file to each of them",
+            "no member distributes models".to_owned(),
+            "each serves only its own repository",
+            "set node.share = true on the nodes and restart them, or copy the file to each of them",
         ));
     }
     Ok(sharing)
@@ -274,7 +276,7 @@ fn upgraded_target(rows: &[MemberRow]) -> Result<&MemberRow, Failure> {
         Failure::new(
             Exit::Failure,
             "no member can carry out this command".to_owned(),
-            "all that share their models are of an earlier release",
+            "all that distribute models run an earlier release",
             "upgrade one of them, or use `lineside models rm NAME --version N`",
         )
     })

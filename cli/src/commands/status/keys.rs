@@ -18,7 +18,7 @@ pub(super) fn ending(keys: &[ApiKey], now: u64) -> Vec<String> {
     ending.sort_by_key(|(end, key)| (*end, key.id));
     let told = ending.into_iter().map(|(end, key)| {
         format!(
-            "the API key {:?} ({}) ends in {}: `lineside keys create` where the authority's key is, for whoever has it",
+            "the API key {:?} ({}) expires in {}: replace it with `lineside keys create` on the CA host",
             key.name,
             ApiKeyId(*key.id),
             until(end, now),
@@ -52,7 +52,7 @@ mod tests {
             now,
         );
         assert_eq!(told.len(), 2, "{told:?}");
-        assert!(told[0].contains("\"press-3\" (0303030303030303) ends in 60m"), "{told:?}");
+        assert!(told[0].contains("\"press-3\" (0303030303030303) expires in 60m"), "{told:?}");
         assert!(told[1].contains("press-1") && ending(&[key(1, Some(now + SOON + 1))], now).is_empty());
     }
 }

@@ -107,7 +107,8 @@ impl fmt::Display for Text<'_> {
             let worst = worst.as_secs_f64();
             writeln!(
                 f,
-                "from a fault to the first of ten right answers in a row: median {median:.2} s, worst {worst:.2} s"
+                "from a fault to the first of ten correct responses in a row: median {median:.2} s, worst \
+                 {worst:.2} s"
             )?;
         }
         if let Some((median, worst)) = middle_and_worst(&tally.returns) {
@@ -115,26 +116,27 @@ impl fmt::Display for Text<'_> {
             let worst = worst.as_secs_f64();
             writeln!(
                 f,
-                "from the mending of a node to its first answer: median {median:.2} s, worst {worst:.2} s"
+                "from the repair of a node to its first response: median {median:.2} s, worst {worst:.2} s"
             )?;
         }
         for (name, answers, p50, p99) in tally.latencies().into_iter().filter(|(_, answers, ..)| *answers > 0)
         {
-            writeln!(f, "{name:6} {answers} answers, p50 {}, p99 {}", time_us(p50), time_us(p99))?;
+            writeln!(f, "{name:6} {answers} responses, p50 {}, p99 {}", time_us(p50), time_us(p99))?;
         }
         let Tally { repeated, looked_up, hung_up, unsent, texts, jobs, jobs_copied, pushed, removed, .. } =
             tally;
         writeln!(
             f,
-            "texts: {} whole, {} continued by another member, {} broken by the end of their gateway and asked for again",
+            "generations: {} complete, {} continued by another member, {} interrupted by the loss of their \
+             gateway and retried",
             texts.whole, texts.continued, texts.broken
         )?;
-        writeln!(f, "jobs with a receipt: {jobs}, {jobs_copied} of them with copies on other machines")?;
+        writeln!(f, "accepted jobs: {jobs}, {jobs_copied} of them replicated")?;
         writeln!(f, "versions of a model: {pushed} pushed, {removed} removed or rolled back")?;
         writeln!(
             f,
-            "sent again by their caller: {repeated}; sequences in doubt that were looked up: {looked_up}; callers that \
-             hung up: {hung_up}; not sent, because too many were under way: {unsent}"
+            "retried by their client: {repeated}; uncertain sequences that were looked up: {looked_up}; \
+             clients that disconnected: {hung_up}; not sent, because too many were in flight: {unsent}"
         )?;
         complaints.iter().chain(&tally.complaints).try_for_each(|line| writeln!(f, "  {line}"))?;
         let mut bad: Vec<String> = sums.breach().into_iter().collect();
@@ -142,18 +144,18 @@ impl fmt::Display for Text<'_> {
             tally
                 .forbidden
                 .iter()
-                .map(|(code, count)| format!("{count} ended with {code}, which must not be")),
+                .map(|(code, count)| format!("{count} failed with the unexpected error {code}")),
         );
         if tally.rough_ends != 0 {
-            bad.push(format!("{} members did not end in order", tally.rough_ends));
+            bad.push(format!("{} members did not exit cleanly", tally.rough_ends));
         }
         if sums.unrecovered != 0 {
             bad.push(format!("{} faults were not recovered from", sums.unrecovered));
         }
         if bad.is_empty() {
-            writeln!(f, "every promise was kept: nothing lost, nothing twice, nothing wrong")
+            writeln!(f, "every guarantee held: nothing lost, nothing twice, nothing wrong")
         } else {
-            writeln!(f, "broken promises: {}", bad.join("; "))
+            writeln!(f, "violated guarantees: {}", bad.join("; "))
         }
     }
 }
@@ -183,7 +185,7 @@ mod tests {
     #[test]
     fn a_clean_run_says_so_and_another_says_what_was_broken() {
         let mut report = report();
-        assert!(report.is_clean() && Text(&report).to_string().contains("every promise was kept"));
+        assert!(report.is_clean() && Text(&report).to_string().contains("every guarantee held"));
         report.sums.answers = 9;
         report.sums.lost = 1;
         report.complaints.push("QUIC: no answer in time".into());
@@ -201,7 +203,9 @@ mod tests {
         report.tally.rough_ends = 1;
         let text = Text(&report).to_string();
         assert!(
-            !report.is_clean() && text.contains("1 ended with LOST") && text.contains("in order"),
+            !report.is_clean()
+                && text.contains("1 failed with the unexpected error LOST")
+                && text.contains("exit cleanly"),
             "{text}"
         );
     }

@@ -33,11 +33,11 @@ const RECORD_BYTES_MAX: u64 = 16 << 20;
 /// How long a push keeps other pushes out after its last call. The command renews it every five seconds.
 const LEASE: Duration = Duration::from_secs(30);
 
-const ROLLED_BACK: &str = "it has taken the new settings back: it could not start with them, or nobody said in time that it \
-                           is well; its log says why";
+const ROLLED_BACK: &str = "it has rolled the new settings back: it could not start with them, or its health was not confirmed in time; \
+ its log says why";
 
 const IN_PROGRESS: &str =
-    "another push is in progress: push again when it has ended, or 30 s after it broke off";
+    "another push is in progress: push again when it has ended, or 30 s after it was interrupted";
 
 /// The content of [`RECORD_FILE`].
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -297,9 +297,7 @@ impl SettingsStore {
     /// Rolls back settings that are still on trial.
     pub(super) fn end_trial(&mut self) -> io::Result<()> {
         if self.pushed.is_on_trial() {
-            tracing::error!(
-                "nobody has said that this member is well with its new settings: it goes back to the old ones"
-            );
+            tracing::error!("this member's health with the new settings was not confirmed: rolling back");
             self.roll_back()?;
             self.effects.restarts = true;
         }

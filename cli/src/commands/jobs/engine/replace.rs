@@ -17,9 +17,10 @@ pub(super) fn check(engine: &Engine, wanted: &[String], rows: &[MemberRow]) -> R
     }
     if before.len() != wanted.len() {
         return Err(refused(
-            format!("{} members keep copies, and {} were named", before.len(), wanted.len()),
+            format!("{} members replicate jobs, but {} were named", before.len(), wanted.len()),
             format!(
-                "name {}, or give up these copies first: `lineside jobs engine remove`, then `lineside jobs engine add {}`",
+                "name {}, or discard these replicas first: `lineside jobs engine remove`, then `lineside \
+                 jobs engine add {}`",
                 before.len(),
                 wanted.join(" ")
             ),
@@ -32,16 +33,16 @@ pub(super) fn check(engine: &Engine, wanted: &[String], rows: &[MemberRow]) -> R
     };
     if let Some(behind) = kept.iter().find(|name| engine.status_of(name) == Some("behind")) {
         return Err(refused(
-            format!("{behind} is still being filled, and {new} would begin with an empty disk as well"),
-            format!("wait until `lineside jobs engine` calls {behind} current, and try again"),
+            format!("{behind} is still catching up, and {new} would also start with an empty disk"),
+            format!("wait until `lineside jobs engine` shows {behind} as current, and try again"),
         ));
     }
     let unsure = |name: &&&String| is_there(rows, name) && engine.status_of(name) != Some("current");
     if let [one, other, ..] = *kept.iter().filter(unsure).collect::<Vec<_>>() {
         return Err(refused(
-            format!("{one} and {other} do not work together, and one of them may have no copies yet"),
-            "wait until `lineside jobs engine` calls them current. If they stay so, `lineside jobs engine remove` and `add` \
-             begin anew, with the jobs that gateways still have"
+            format!("{one} and {other} are not in sync, and one of them may have no replicas yet"),
+            "wait until `lineside jobs engine` shows them as current. If it never does, `lineside jobs \
+             engine remove` and `add` start over with the jobs that gateways still have"
                 .to_owned(),
         ));
     }
@@ -49,8 +50,8 @@ pub(super) fn check(engine: &Engine, wanted: &[String], rows: &[MemberRow]) -> R
     let off = kept.iter().find(|name| engine.status_of(name) != Some("current"));
     match off {
         Some(off) if replaced != new && !is_lost(engine, replaced, rows) => Err(refused(
-            format!("{replaced} works, and may have copies that {off} lacks, which is off"),
-            format!("start {off}, or replace it first; `lineside jobs engine` says how each server is"),
+            format!("{replaced} is running, and may have replicas that {off} lacks, which is off"),
+            format!("start {off}, or replace it first; `lineside jobs engine` shows each server's state"),
         )),
         _ => Ok(()),
     }
@@ -95,7 +96,7 @@ fn too_many(before: &[String], wanted: &[String], new: &[&String]) -> Failure {
         format!(" (and stop Lineside on {} until then)", wait.join(" and "))
     };
     refused(
-        format!("{all} would begin with empty disks, and could outvote the copies that are left"),
+        format!("{all} would start with empty disks, and could outvote the remaining replicas"),
         format!(
             "replace one, wait until it is current, then the next: lineside jobs engine add {}{wait}",
             step.join(" ")
@@ -195,10 +196,10 @@ mod tests {
             ("press:current weld:lost paint:lost", "press hall dock", "add press hall paint"),
             (all, "hall dock paint", "add hall weld paint"),
             ("press:current weld:anew paint:anew", "press weld paint", "stop Lineside on paint"),
-            ("press:current weld:current paint:behind", "press hall paint", "paint is still being filled"),
+            ("press:current weld:current paint:behind", "press hall paint", "paint is still catching up"),
             ("press:current weld:off paint:current", "press weld hall", "replace it first"),
             // The second of two before the first is filled.
-            ("press:current hall:off paint:lost", "press hall dock", "press and hall do not work together"),
+            ("press:current hall:off paint:lost", "press hall dock", "press and hall are not in sync"),
             (all, "press", "remove"),
             ("a:current b:current c:current d:current e:current", "a b c", "remove"),
         ] {

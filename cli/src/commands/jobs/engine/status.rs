@@ -49,7 +49,7 @@ impl Engine {
     pub(super) fn waits_for(&self, members: &[String], alive: &[&String]) -> Option<String> {
         let is_current = |name: &&String| self.status_of(name) == Some("current");
         let is_done = self.connected && self.servers == members && alive.iter().all(is_current);
-        let why = self.error.as_deref().unwrap_or("the servers begin");
+        let why = self.error.as_deref().unwrap_or("the servers are starting");
         (!is_done).then(|| format!("{}: {why}", self.gateway))
     }
 
@@ -64,11 +64,11 @@ impl Engine {
         let Self { gateway, connected, copies, error, .. } = self;
         let error = error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
         match (connected, copies) {
-            (false, _) => format!("{gateway} cannot copy jobs to other machines{error}"),
+            (false, _) => format!("{gateway} cannot replicate jobs to other machines{error}"),
             (true, 0..=2) => {
-                format!("{gateway} copies jobs to one server, and loses them with both disks{error}")
+                format!("{gateway} replicates jobs to one server, and loses them if both disks fail{error}")
             }
-            (true, copies) => format!("{gateway} copies jobs to {copies} servers{error}"),
+            (true, copies) => format!("{gateway} replicates jobs to {copies} servers{error}"),
         }
     }
 }
@@ -104,7 +104,7 @@ fn how_to_replace(name: &str, all: &[String]) -> String {
     let others: Vec<_> =
         all.iter().map(|other| if other == name { "NAME" } else { other.as_str() }).collect();
     format!(
-        "it is away: start it, or give its place to another member: lineside jobs engine add {}",
+        "it is away: start it, or replace it with another member: lineside jobs engine add {}",
         others.join(" ")
     )
 }
@@ -128,8 +128,8 @@ pub(super) fn show(engines: &[Engine], rows: &[MemberRow], output: Format) -> Ou
     }
     if engines.is_empty() {
         output::note(
-            "each job is on the disk of one machine alone: `lineside jobs engine add NAME NAME NAME` has three members \
-             keep copies",
+            "each job is stored on one machine only: `lineside jobs engine add NAME NAME NAME` turns on job \
+             replication",
         );
         return Ok(exit);
     }
@@ -145,7 +145,8 @@ pub(super) fn show(engines: &[Engine], rows: &[MemberRow], output: Format) -> Ou
     let is_gateway = |row: &&MemberRow| row.member.as_ref().is_some_and(|member| member.gateway);
     for row in rows.iter().filter(|row| is_alive(row)).filter(is_gateway).filter(|row| !copies(row)) {
         output::note(format_args!(
-            "{} copies no jobs: it came later, or takes none; `lineside jobs engine add` with the same names tells it",
+            "{} does not replicate jobs: it joined later, or accepts none; run `lineside jobs engine add` \
+             with the same names",
             row.name
         ));
     }
