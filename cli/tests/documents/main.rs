@@ -1,5 +1,6 @@
 //! Checks the documentation against the product: examples run, links resolve, and references are current.
 
+mod architecture;
 mod blocks;
 mod links;
 mod names;

@@ -142,10 +142,9 @@ impl TestGateway {
         let cluster = Arc::new(NamingCluster(Line { further: Mutex::new(models), ..Line::default() }));
         let shared = Shared::new(GatewayConfig { recent: 10, ..config() });
         let services = Services::new(Arc::clone(&shared));
-let behind = Arc::clone(&cluster);
+        let behind = Arc::clone(&cluster);
         let server =
-            GatewayServer::bind_shared(Arc::clone(&services), move |_| Ok(Arc::clone(&behind)))
-                .unwrap();
+            GatewayServer::bind_shared(Arc::clone(&services), move |_| Ok(Arc::clone(&behind))).unwrap();
         // The helpers for callers and sockets take a `Gate`, so one is pointed at this server.
         let mut gate = Gate::open();
         (gate.address, gate.shared, gate.services) = (server.address(), shared, services);
