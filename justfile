@@ -92,8 +92,9 @@ package-test *args="":
     cargo test --workspace --no-run --quiet
     tests/package/run {{args}}
 
-# What continuous integration leaves out, for a release: README's first command, and the packages with its binary.
+# What continuous integration leaves out, for a release: the small build, README's first command, and the packages.
 release:
+    cargo clippy --no-default-features -- -D warnings
     cargo run --release -- demo --exit
     BINARY=target/release/lineside tests/package/run
 

@@ -354,7 +354,8 @@ fn a_text_with_a_schema_goes_only_to_nodes_that_keep_to_it() {
         let lease = floor.balancer.lease(Wanted::ModelWithSchema(&add(), None), tried, floor.now);
         lease.map(|lease| name(&lease))
     };
-    let reason = "press is of a release that keeps no text to a schema, weld is of a release that keeps no text to a schema";
+    let reason =
+        "press runs a release without structured output, weld runs a release without structured output";
     assert_eq!(lease(&floor, &[]), Err(NoLease::NotServing { reason: reason.to_owned() }));
     floor.change("weld", |node| {
         let Serves::Models(models) = &mut node.serves else { unreachable!() };

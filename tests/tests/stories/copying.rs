@@ -81,7 +81,7 @@ async fn a_model_is_pushed_to_one_machine_and_removed_from_all() {
         serves(&floor, name, "sum", &[1]).await;
     }
     let unknown = floor.lineside("weld", &["models", "rm", "nothing"]).await;
-    unknown.assert_failed(1, &["no member that distributes models has nothing"]);
+    unknown.assert_failed(1, &["no member that shares its models has nothing"]);
 }
 
 #[tokio::test]
