@@ -19,7 +19,7 @@ impl Nats {
     pub(super) const fn let_go(&self) {}
 
     pub(super) async fn run(&self) {
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 }
 
