@@ -10,9 +10,9 @@ use tonic_reflection::server::{Builder, v1, v1alpha};
 pub(super) const DESCRIPTORS: &[u8] = include_bytes!("../proto/open_inference.bin");
 
 /// A service whose type has no name.
-type Reflection = Box<dyn Fn(Request<Body>) -> HttpResponse + Send + Sync>;
+type Reflection = Box<dyn Fn(Request<Body>) -> ResponseFuture + Send + Sync>;
 
-type HttpResponse = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// One for all gateways: the descriptors are those of the program.
 static V1: LazyLock<Reflection> = LazyLock::new(|| {

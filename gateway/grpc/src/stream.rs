@@ -55,7 +55,7 @@ pub(super) const QUIET_MAX: Duration = Duration::from_secs(60 * 60);
 const ERRORS_END: &str = "triton_grpc_error";
 
 /// An answer, and the room of its tensors.
-type HttpResponse = (Result<ModelStreamInferResponse, Status>, Option<Reservation>);
+type StreamItem = (Result<ModelStreamInferResponse, Status>, Option<Reservation>);
 
 /// Whose order is kept: a model's name and a sequence's id, as the client wrote them.
 type Sequence = (String, String);
@@ -70,7 +70,7 @@ struct Turn {
 
 /// The answers of one stream.
 pub(super) struct Answers {
-    answers: mpsc::Receiver<HttpResponse>,
+    answers: mpsc::Receiver<StreamItem>,
     /// How the stream ended; set before the channel closes.
     end: Arc<OnceLock<Result<(), Status>>>,
     is_over: bool,
@@ -146,7 +146,7 @@ struct Driver {
     requests: Streaming<ModelInferRequest>,
     /// Whether requests are still taken.
     is_open: bool,
-    running: JoinSet<(u64, HttpResponse)>,
+    running: JoinSet<(u64, StreamItem)>,
     /// Requests that were taken, and answers that were handed over: both are numbers of the next one.
     begun: u64,
     sent: u64,
@@ -154,11 +154,11 @@ struct Driver {
     /// run.
     sequences: HashMap<Sequence, (u64, oneshot::Receiver<Infallible>)>,
     /// Answers whose turn has not come, or that nobody has taken yet.
-    ready: BTreeMap<u64, HttpResponse>,
+    ready: BTreeMap<u64, StreamItem>,
     /// What comes of texts before their last message, by the number of the request.
-    parts: BTreeMap<u64, mpsc::Receiver<HttpResponse>>,
+    parts: BTreeMap<u64, mpsc::Receiver<StreamItem>>,
     /// The next of these messages.
-    part: Option<HttpResponse>,
+    part: Option<StreamItem>,
     /// How the stream ends when everything is answered.
     end: Result<(), Status>,
 }
@@ -168,11 +168,11 @@ enum Event<'a> {
     /// A request, the end of all requests, or the reason why no more can be read.
     Request(Result<Option<ModelInferRequest>, Status>),
     /// An inference is answered.
-    Answered(Result<(u64, HttpResponse), JoinError>),
+    Answered(Result<(u64, StreamItem), JoinError>),
     /// A message of the text whose turn it is; `None` when only its last one comes.
-    Part(Option<HttpResponse>),
+    Part(Option<StreamItem>),
     /// The next answer can be handed over; an error when nobody wants it any more.
-    Wanted(Result<mpsc::Permit<'a, HttpResponse>, mpsc::error::SendError<()>>),
+    Wanted(Result<mpsc::Permit<'a, StreamItem>, mpsc::error::SendError<()>>),
     /// The next answer was left unread for too long.
     Unread,
     /// The client's time for the stream is over.
@@ -183,7 +183,7 @@ enum Event<'a> {
 
 impl Driver {
     /// Runs to the end of the stream, and gives it.
-    async fn run(mut self, answers: &mpsc::Sender<HttpResponse>) -> Result<(), Status> {
+    async fn run(mut self, answers: &mpsc::Sender<StreamItem>) -> Result<(), Status> {
         let leaving = self.state.gateway.leaving.clone();
         let notice = self.state.shared().config().notice;
         let leave = async {
@@ -338,17 +338,14 @@ fn refused(code: FaultCode, text: &str) -> Status {
 }
 
 /// The next message of the text with this number, where there is one.
-async fn next_part(
-    parts: &mut BTreeMap<u64, mpsc::Receiver<HttpResponse>>,
-    number: u64,
-) -> Option<HttpResponse> {
+async fn next_part(parts: &mut BTreeMap<u64, mpsc::Receiver<StreamItem>>, number: u64) -> Option<StreamItem> {
     parts.get_mut(&number)?.recv().await
 }
 
 /// Hands a text over token by token, and gives its last message.
 async fn stream_text(
     StreamedText { mut text, head }: StreamedText,
-    parts: &mpsc::Sender<HttpResponse>,
+    parts: &mpsc::Sender<StreamItem>,
 ) -> Result<ModelInferResponse, Status> {
     let mut last = String::new();
     while let Some(item) = text.next().await.map_err(status::of_fault)? {
@@ -367,7 +364,7 @@ fn answer_of(response: ModelInferResponse) -> ModelStreamInferResponse {
     ModelStreamInferResponse { error_message: String::new(), infer_response: Some(response) }
 }
 
-fn succeeded(inferred: TensorResponse) -> HttpResponse {
+fn succeeded(inferred: TensorResponse) -> StreamItem {
     let TensorResponse { mut response, room, .. } = inferred;
     // Every request has one answer. Clients that do not know how many there will be look for this.
     response.parameters.insert("triton_final_response".to_owned(), parameter(Parameter::Bool(true)));

@@ -63,7 +63,7 @@ fn looked_at(read: Result<InferRequest, Fault>, binary: usize) {
 /// Writes the inputs as an answer, whose outputs are then the inputs of a request, and the same as before.
 fn echoed(inputs: &[TensorHeader], payload: &Bytes, id: Option<&str>, wants: &Wants) {
     #[derive(serde::Deserialize)]
-    struct HttpResponse<'a> {
+    struct InferResponse<'a> {
         #[serde(borrow)]
         outputs: &'a RawValue,
     }
@@ -71,7 +71,7 @@ fn echoed(inputs: &[TensorHeader], payload: &Bytes, id: Option<&str>, wants: &Wa
     let Some(answer) = told(oip::write(reply(inputs, payload), id, wants)) else { return };
     assert_eq!(answer.is_binary, !answer.binary.is_empty());
     let outputs =
-        serde_json::from_slice::<HttpResponse<'_>>(&answer.json).expect("an answer is JSON").outputs;
+        serde_json::from_slice::<InferResponse<'_>>(&answer.json).expect("an answer is JSON").outputs;
     let again = format!("{{\"inputs\":{outputs}}}");
     let again = oip::parse(again.as_bytes(), Bytes::from(answer.binary.concat()), name(), None);
     let again = again.expect("an output can be an input");

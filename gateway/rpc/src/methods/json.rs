@@ -335,14 +335,14 @@ async fn stream(outbox: &Outbox, id: Id<'_>, item: Box<RawValue>, room: Reservat
         item: Box<RawValue>,
     }
     #[derive(Serialize)]
-    struct RequestOutcome {
+    struct StreamEnd {
         items: u64,
     }
 
     let text = jsonrpc::notification(ITEM, &Item { id, number: 0, item });
     // The connection that nobody writes any more is gone, and with it this call.
     drop(outbox.send(Out::Text(text, Some(room))).await);
-    result(&RequestOutcome { items: 1 })
+    result(&StreamEnd { items: 1 })
 }
 
 /// The params of a call as JSON.
