@@ -9,7 +9,7 @@
 //!     └─ weather   a seeded relay before a member: packets are lost, late, doubled, damaged, too long, one way only
 //! ```
 //!
-//! Everything happens on 127.0.0.1, on ports that the system gives, in a directory that goes with the floor. A story
+//! Everything happens on 127.0.0.1, on reserved ports, in a directory that goes with the floor. A story
 //! waits for a state with [`eventually`], never for a time. When one fails, the logs of its members are printed.
 //!
 //! The binary that is tested is the one beside the test: `cargo test --workspace` has just built it. Where it is
@@ -25,6 +25,7 @@ mod member;
 mod outsider;
 mod packet;
 mod plan;
+mod ports;
 mod record;
 mod released;
 mod service;

@@ -13,7 +13,7 @@ use lineside_member::AddressFile;
 use lineside_wire::NodeId;
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
 
-use crate::{Plan, eventually, library, lineside, service::run_as_service};
+use crate::{Plan, eventually, library, lineside, ports::reserved_address, service::run_as_service};
 
 /// How a process ended.
 #[derive(Clone, Debug)]
@@ -63,14 +63,14 @@ pub(crate) fn command(plan: &Plan, around: &Surroundings<'_>) -> Command {
     let seeds = around.seeds.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let defaults = [
         ("member.name", plan.name.clone()),
-        ("member.listen", "127.0.0.1:0".to_owned()),
+        ("member.listen", reserved_address().to_string()),
         ("member.preset", "fast".to_owned()),
         ("member.mdns", plan.mdns.to_string()),
         ("member.seeds", if plan.mdns { String::new() } else { seeds }),
         ("node.models", around.models.display().to_string()),
         ("node.sessions", "1".to_owned()),
         ("node.onnxruntime", library().display().to_string()),
-        ("gateway.http", "127.0.0.1:0".to_owned()),
+        ("gateway.http", reserved_address().to_string()),
         ("gateway.shards", "1".to_owned()),
         ("log.format", "human".to_owned()),
     ];
