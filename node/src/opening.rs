@@ -125,19 +125,20 @@ impl ModelOpener {
         let count = sessions.len() as u64;
         let signature = sessions.first().map(|session| session.signature().clone()).unwrap_or_default();
         settings.check(Some(&signature)).map_err(|wrong| source.tell(&wrong))?;
-        let implied = imply_task(&mut settings, &scanned.metadata, &signature);
+
         let folder = Folder::new(&files.repository, &files.model, &files.settings)
             .map_err(|error| format!("the repository cannot be read: {error}"))?;
         let sequences = Sequences::new(&settings, &signature, &scanned.sha256);
         let sequences = sequences.map_err(|wrong| source.tell(&wrong))?;
         let visible = sequences.as_ref().map(|sequences| sequences.visible(&signature));
         let visible = visible.as_ref().unwrap_or(&signature);
-        let mut tasks = guarded(|| Tasks::new(&settings, visible, &folder, &scanned.metadata))?;
+        let implied = imply_task(&mut settings, visible, &folder, scanned);
+        let mut tasks = guarded(|| Tasks::new(&settings, visible, &folder, scanned))?;
         // What nobody asked for keeps no model from serving its tensors.
         if let (Some(inputs), Err(wrong)) = (implied, &tasks) {
             opened.warnings.push(format!("it takes no {inputs}, though its file says so: {}", wrong.reason));
             settings.tasks.clear();
-            tasks = guarded(|| Tasks::new(&settings, visible, &folder, &scanned.metadata))?;
+            tasks = guarded(|| Tasks::new(&settings, visible, &folder, scanned))?;
         }
         let mut tasks = tasks.map_err(|wrong| source.tell(&wrong))?;
         self.warm_up(&mut sessions, &settings);
@@ -158,6 +159,7 @@ impl ModelOpener {
         let memory_bytes = memory(&tried, scanned.bytes, count);
         let tried = ValidationResult { memory_bytes, ..tried };
         let info = info(&settings, scanned, &tried, &decision, &rules, &opened.provider, warnings);
+        let info = EngineInfo { tasks: tasks.info(), ..info };
         let cache = ResponseCache::new(&settings.cache);
         let run_time = tried.measured.timings.first().map(|(_, ns)| Duration::from_nanos(*ns));
         Ok(ReadyVersion {
@@ -318,5 +320,7 @@ fn info(
         isolation: None,
         text: None,
         rollout: None,
+        tasks: Vec::new(),
+        task_rejection: String::new(),
     }
 }

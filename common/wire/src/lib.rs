@@ -66,8 +66,9 @@ pub use problem::{Diagnostic, Severity};
 pub use rollout::*;
 pub use sampling::Sampling;
 pub use service::{
-    BatchStatistics, BatchingInfo, ChangeParams, ChangeResult, DeclaredInfo, EngineInfo, Isolation,
-    ModelStatistics, NodeChange, Spent, StatisticsParams, StatisticsResult, Task, VersionPolicy,
+    BatchStatistics, BatchingInfo, ChangeParams, ChangeResult, DeclaredInfo, EffectiveSetting, EngineInfo,
+    Isolation, ModelStatistics, NodeChange, Spent, StatisticsParams, StatisticsResult, Task, TaskInfo,
+    VersionPolicy,
 };
 pub use settings::*;
 pub use split::{TENSORS_MAX, Tensor, join_tensors, split_pieces, split_tensors};

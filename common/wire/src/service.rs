@@ -11,8 +11,9 @@ use crate::{ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TextModel};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Task {
-    /// An image to labels, boxes and a verdict. The one input is [`Task::IMAGE`], one element of BYTES: a JPEG, PNG, BMP or
-    /// TIFF file. The one output is [`Task::PREDICTION`], one element of BYTES: a JSON document.
+    /// An image, a text or a table to labels, boxes, scores and a verdict. The one input is one element of BYTES:
+    /// [`Task::IMAGE`], a JPEG, PNG, BMP or TIFF file, or [`Task::DOCUMENT`], which is JSON, CSV or plain text. The one output
+    /// is [`Task::PREDICTION`], one element of BYTES: a JSON document.
     Predict,
     /// Texts to vectors. The one input is [`Task::TEXT`], BYTES of shape `[n]`, or [`Task::TOKENS`]. The outputs are
     /// [`Task::EMBEDDING`], FP32 of shape `[n, d]`, and [`Task::TOKEN_COUNT`], UINT32 of shape `[n]`.
@@ -22,6 +23,10 @@ pub enum Task {
 impl Task {
     /// Input of [`Task::Predict`].
     pub const IMAGE: &str = "image";
+    /// Input of [`Task::Predict`] for a model of texts or tables.
+    pub const DOCUMENT: &str = "document";
+    /// Optional parameter of [`Task::DOCUMENT`]: its media type. Without it, the first bytes decide.
+    pub const CONTENT_TYPE: &str = "content_type";
     /// Output of [`Task::Predict`].
     pub const PREDICTION: &str = "prediction";
     /// Input of [`Task::Embed`].
@@ -246,6 +251,48 @@ pub struct EngineInfo {
     /// How it does, or did, beside the version before; absent where it took over at once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutInfo>,
+    /// Its pre- and postprocessing. Members of earlier releases list none: their [`Task::Predict`] takes images.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<TaskInfo>,
+    /// Why it serves raw tensors only, and what changes that; empty where there is nothing to say.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub task_rejection: String,
+}
+
+/// A task of a loaded model.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskInfo {
+    /// Its section in `model.toml`, which decides what a request holds: one of the constants of this type.
+    pub section: String,
+    /// What it does, for a person: `object detection`.
+    pub kind: String,
+    /// The settings that it runs with.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settings: Vec<EffectiveSetting>,
+}
+
+impl TaskInfo {
+    /// [`Task::Predict`] of an image.
+    pub const PREDICT: &str = "predict";
+    /// [`Task::Embed`].
+    pub const EMBED: &str = "embed";
+    /// [`Task::Predict`] of texts: labels or named entities.
+    pub const CLASSIFY: &str = "classify";
+    /// [`Task::Predict`] of a query and documents.
+    pub const RERANK: &str = "rerank";
+    /// [`Task::Predict`] of JSON records or CSV.
+    pub const TABLE: &str = "table";
+}
+
+/// A setting that a task runs with.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EffectiveSetting {
+    /// With its section: `predict.mean`.
+    pub key: String,
+    /// In TOML; a long one is truncated.
+    pub value: String,
+    /// Where it came from: `model.toml`, another file, or `default`.
+    pub origin: String,
 }
 
 /// What a model's files say for clients alone: it is told as it was written.

@@ -58,6 +58,12 @@ pub struct ScannedModel {
     /// What its exporter wrote into it beside the graph.
     #[serde(default)]
     pub metadata: BTreeMap<String, String>,
+    /// Whether it scales numbers by everything that runs at once, so that a row's result depends on its batch.
+    #[serde(default)]
+    pub is_dynamically_quantized: bool,
+    /// The classes of a classifier of `ai.onnx.ml`, in the order of its scores.
+    #[serde(default)]
+    pub class_labels: Vec<String>,
     /// Of a language model in a GGUF file.
     #[serde(default)]
     pub gguf: Option<GgufFacts>,
@@ -115,6 +121,8 @@ pub fn scan(model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanErro
         producer: found.producer,
         weight_bytes: found.weight_bytes,
         metadata: found.metadata,
+        is_dynamically_quantized: false,
+        class_labels: Vec::new(),
         gguf: None,
     })
 }

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{
-    Datatype, Fault, FaultCode, InferParams, Limits, ModelName, Parameter, Task, Tensor, TensorSpec,
-    bytes_elements,
+    Datatype, Fault, FaultCode, InferParams, Limits, ModelName, Parameter, Task, TaskInfo, Tensor,
+    TensorSpec, bytes_elements,
 };
 
 pub(crate) use self::settings::Embed;
@@ -100,6 +100,7 @@ struct EmbedRequest {
 
 impl TaskKind for Embed {
     const TASK: Task = Task::Embed;
+    const SECTION: &str = TaskInfo::EMBED;
     const INPUT: &str = "texts";
     const INPUTS: &str = "texts";
 
@@ -118,6 +119,10 @@ impl TaskKind for Embed {
 }
 
 impl Handler for Embedder {
+    fn kind(&self) -> &'static str {
+        "text embeddings"
+    }
+
     fn accept(
         self: Arc<Self>,
         model: &ModelName,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use lineside_node_repository::{
     Signature,
+    scan::ScannedModel,
     settings::{DeclaredTensors, Folder, SettingError, nearest},
 };
 use lineside_wire::TensorSpec;
@@ -21,8 +22,8 @@ const NAMES_MAX: usize = 16;
 pub(crate) struct ModelContext<'a> {
     pub(crate) signature: &'a Signature,
     pub(crate) folder: &'a Folder,
-    /// The metadata in the model's file.
-    pub(crate) metadata: &'a BTreeMap<String, String>,
+    /// What the model's own file says: its metadata, its classes.
+    pub(crate) graph: &'a ScannedModel,
 }
 
 impl ModelContext<'_> {

@@ -1,31 +1,33 @@
 //! The extension point for task kinds: two traits, and the table of all kinds.
 
 use std::{
-    collections::BTreeMap,
     fmt::{self, Debug},
     sync::{Arc, LazyLock},
 };
 
 use lineside_node_repository::{
-    Signature,
+    Signature, clipped,
+    scan::ScannedModel,
     settings::{
-        SettingError, Settings, TaskSchema, TaskSection,
+        Folder, SettingError, Settings, TaskSchema, TaskSection,
         effective::{self, Section},
     },
 };
-use lineside_wire::{Fault, InferParams, ModelName, Task, Tensor};
+use lineside_wire::{EffectiveSetting, Fault, InferParams, ModelName, Task, TaskInfo, Tensor};
 use serde::de::DeserializeOwned;
 use toml::Value;
 
-use crate::{ModelContext, TaskContext, TaskError, embed::Embed, predict::Predict};
+use crate::{ModelContext, TaskContext, TaskError, embed::Embed, origins::Origins, predict::Predict};
 
 /// Every task kind, in the order of their sections in the sample file.
 pub(crate) const KINDS: &[Kind] = &[Kind::of::<Predict>(), Kind::of::<Embed>()];
 
 /// A task kind, implemented by the type of its section in `model.toml`.
 pub(crate) trait TaskKind: DeserializeOwned {
-    /// The task's name on the wire, which is also that of its section.
+    /// The task on the wire. Released members reject unknown ones, so kinds share them.
     const TASK: Task;
+    /// The name of its section.
+    const SECTION: &str;
     /// The input of one request, for messages: "an image".
     const INPUT: &str;
     /// Inputs in general, for messages: "images".
@@ -37,13 +39,18 @@ pub(crate) trait TaskKind: DeserializeOwned {
     /// The keys of the section and its subsections; with their defaults where the file has no such section.
     fn sections(settings: Option<&Self>) -> Vec<Section>;
 
-    /// Whether a model's own file asks for this task, where its settings name none.
-    fn is_implied(_metadata: &BTreeMap<String, String>, _signature: &Signature) -> bool {
+    /// Whether a model's files ask for this task, where its settings name none.
+    fn is_implied(_model: ModelContext<'_>) -> bool {
         false
     }
 
-    /// Fills in keys that are not set from the model's own file.
-    fn complete(&mut self, _model: ModelContext<'_>) {}
+    /// Fills in keys that are not set from the model's files, and records which file supplied each.
+    ///
+    /// # Errors
+    /// A file cannot be read, or asks for something that is not supported.
+    fn complete(&mut self, _model: ModelContext<'_>, _origins: &mut Origins) -> Result<(), SettingError> {
+        Ok(())
+    }
 
     /// Sets the task up for a model.
     ///
@@ -54,6 +61,9 @@ pub(crate) trait TaskKind: DeserializeOwned {
 
 /// Serves the requests of one task for one loaded model.
 pub(crate) trait Handler: Debug + Send + Sync {
+    /// What it does, for a person: "object detection".
+    fn kind(&self) -> &'static str;
+
     /// Checks a request as far as that is quick, on the network's thread, and returns the work for a worker.
     ///
     /// # Errors
@@ -96,9 +106,9 @@ pub(crate) struct Kind {
     pub(crate) input: &'static str,
     pub(crate) load: Load,
     inputs: &'static str,
-    section: TaskSection,
+    pub(crate) section: TaskSection,
     sections: fn(Option<&Value>) -> Vec<Section>,
-    is_implied: fn(&BTreeMap<String, String>, &Signature) -> bool,
+    is_implied: fn(ModelContext<'_>) -> bool,
 }
 
 type Load = fn(&Value, ModelContext<'_>) -> Result<LoadedTask, SettingError>;
@@ -108,7 +118,35 @@ type Load = fn(&Value, ModelContext<'_>) -> Result<LoadedTask, SettingError>;
 pub(crate) struct LoadedTask {
     pub(crate) task: Task,
     pub(crate) handler: Arc<dyn Handler>,
+    section: &'static str,
     sections: Vec<Section>,
+    /// The section as `model.toml` has it.
+    written: Value,
+    origins: Origins,
+}
+
+/// Longest value of a setting that is shown, in characters: every member keeps it, and labels may be thousands.
+const VALUE_CHARS_MAX: usize = 100;
+
+impl LoadedTask {
+    /// Its settings that have a value, each with its origin.
+    pub(crate) fn info(&self) -> TaskInfo {
+        let sections = self.sections.iter().filter(|section| section.is_there);
+        let rows = sections.flat_map(|section| section.rows.iter().map(move |row| (section.name, row)));
+        let settings = rows.filter_map(|(section, row)| {
+            let key = format!("{section}.{}", row.key);
+            let is_written =
+                key.split('.').skip(1).try_fold(&self.written, |table, key| table.get(key)).is_some();
+            let otherwise = if is_written { "model.toml" } else { "default" };
+            let origin = self.origins.of(&key).unwrap_or(otherwise).to_owned();
+            Some(EffectiveSetting { key, value: clipped(row.value.as_ref()?, VALUE_CHARS_MAX), origin })
+        });
+        TaskInfo {
+            section: self.section.to_owned(),
+            kind: self.handler.kind().to_owned(),
+            settings: settings.collect(),
+        }
+    }
 }
 
 impl Kind {
@@ -118,18 +156,19 @@ impl Kind {
             input: K::INPUT,
             load: |section, model| {
                 let mut settings = typed::<K>(section);
-                settings.complete(model);
+                let mut origins = Origins::default();
+                settings.complete(model, &mut origins)?;
                 Ok(LoadedTask {
                     task: K::TASK,
                     handler: settings.load(model)?,
+                    section: K::SECTION,
                     sections: K::sections(Some(&settings)),
+                    written: section.clone(),
+                    origins,
                 })
             },
             inputs: K::INPUTS,
-            section: TaskSection {
-                name: K::TASK.as_str(),
-                check: |section| Ok(K::deserialize(section)?.files()),
-            },
+            section: TaskSection { name: K::SECTION, check: |section| Ok(K::deserialize(section)?.files()) },
             sections: |section| K::sections(section.map(typed::<K>).as_ref()),
             is_implied: K::is_implied,
         }
@@ -151,11 +190,12 @@ pub fn schema() -> TaskSchema {
 /// Adds the task that a model's own file asks for to settings that name none. Returns its inputs, for messages: "images".
 pub fn imply_task(
     settings: &mut Settings,
-    metadata: &BTreeMap<String, String>,
     signature: &Signature,
+    folder: &Folder,
+    graph: &ScannedModel,
 ) -> Option<&'static str> {
-    let kind =
-        KINDS.iter().find(|kind| settings.tasks.is_empty() && (kind.is_implied)(metadata, signature))?;
+    let model = ModelContext { signature, folder, graph };
+    let kind = KINDS.iter().find(|kind| settings.tasks.is_empty() && (kind.is_implied)(model))?;
     settings.tasks.insert(kind.section.name, toml::Table::new().into());
     Some(kind.inputs)
 }
@@ -174,10 +214,11 @@ pub fn sample_settings() -> String {
 
 /// All sections of a settings file; those of loaded tasks as the model's own file completed them.
 pub(crate) fn sections(settings: &Settings, loaded: &[LoadedTask]) -> Vec<Section> {
-    let of_tasks = KINDS.iter().flat_map(|kind| match loaded.iter().find(|own| own.task == kind.task) {
-        Some(own) => own.sections.clone(),
-        None => (kind.sections)(settings.tasks.get(kind.section.name)),
-    });
+    let of_tasks =
+        KINDS.iter().flat_map(|kind| match loaded.iter().find(|own| own.section == kind.section.name) {
+            Some(own) => own.sections.clone(),
+            None => (kind.sections)(settings.tasks.get(kind.section.name)),
+        });
     effective::sections(settings).into_iter().chain(of_tasks).collect()
 }
 

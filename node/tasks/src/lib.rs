@@ -33,7 +33,9 @@ mod embed;
 mod fitting;
 pub mod golden;
 mod kind;
+mod model_config;
 mod numbers;
+mod origins;
 mod predict;
 mod scores;
 
@@ -41,10 +43,11 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use lineside_node_repository::{
     Signature, clipped,
+    scan::ScannedModel,
     settings::{DeclaredTensors, Folder, SettingError, Settings, effective::to_toml},
 };
 use lineside_node_runtime::backend::{RunError, Session};
-use lineside_wire::{Fault, FaultCode, InferParams, ModelName, Parameter, Task, Tensor};
+use lineside_wire::{Fault, FaultCode, InferParams, ModelName, Parameter, Task, TaskInfo, Tensor};
 use tokio::time::Instant;
 
 pub use kind::{TaskRequest, effective_settings, imply_task, sample_settings, schema};
@@ -166,15 +169,15 @@ impl Tasks {
         settings: &Settings,
         signature: &Signature,
         folder: &Folder,
-        metadata: &BTreeMap<String, String>,
+        graph: &ScannedModel,
     ) -> Result<Self, SettingError> {
-        let fit = ModelContext { signature, folder, metadata };
+        let fit = ModelContext { signature, folder, graph };
         let limits = ShapeLimits::new(&settings.limits, signature.inputs.iter()).of_rows(settings.rows_max());
         let labels = fit.labels(settings.declared.as_ref())?;
         let mut tensors = signature.inputs.iter().chain(&signature.outputs);
         let is_unbatched = settings.declared.as_ref().is_some_and(DeclaredTensors::is_unbatched);
         let has_rows = !is_unbatched && tensors.all(|spec| spec.shape.first().is_some_and(|dim| *dim < 0));
-        let load = |kind: &Kind| Some((kind.load)(settings.tasks.get(kind.task.as_str())?, fit));
+        let load = |kind: &Kind| Some((kind.load)(settings.tasks.get(kind.section.name)?, fit));
         let loaded = KINDS.iter().filter_map(load).collect::<Result<_, _>>()?;
         Ok(Self { loaded, limits, labels, has_rows })
     }
@@ -195,6 +198,11 @@ impl Tasks {
             warnings.extend(handler.probe(&mut TaskContext::new(session, &|| Ok(())))?);
         }
         Ok(warnings)
+    }
+
+    /// What each does, and with which settings.
+    pub fn info(&self) -> Vec<TaskInfo> {
+        self.loaded.iter().map(LoadedTask::info).collect()
     }
 
     /// By their names on the wire.

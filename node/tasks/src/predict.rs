@@ -10,15 +10,14 @@ mod setup;
 mod ultralytics;
 mod yolo;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use lineside_node_repository::{
-    Signature,
-    settings::{SettingError, effective::Section},
-};
+use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
-use lineside_wire::{Datatype, Fault, InferParams, ModelName, Task, Tensor, bytes_elements, bytes_tensor};
+use lineside_wire::{
+    Datatype, Fault, InferParams, ModelName, Task, TaskInfo, Tensor, bytes_elements, bytes_tensor,
+};
 
 pub(crate) use self::settings::Predict;
 use self::{
@@ -34,6 +33,7 @@ use crate::{
     number,
     numbers::floats,
     only_input,
+    origins::Origins,
     scores::softmax,
     wanted, whole,
 };
@@ -92,6 +92,7 @@ struct PredictRequest {
 
 impl TaskKind for Predict {
     const TASK: Task = Task::Predict;
+    const SECTION: &str = TaskInfo::PREDICT;
     const INPUT: &str = "an image";
     const INPUTS: &str = "images";
 
@@ -103,14 +104,15 @@ impl TaskKind for Predict {
         rows::sections(settings)
     }
 
-    fn is_implied(metadata: &BTreeMap<String, String>, signature: &Signature) -> bool {
-        Self::of_export(metadata, signature).is_some()
+    fn is_implied(model: ModelContext<'_>) -> bool {
+        Self::of_export(&model.graph.metadata, model.signature).is_some()
     }
 
-    fn complete(&mut self, model: ModelContext<'_>) {
-        if let Some(exported) = Self::of_export(model.metadata, model.signature) {
+    fn complete(&mut self, model: ModelContext<'_>, _origins: &mut Origins) -> Result<(), SettingError> {
+        if let Some(exported) = Self::of_export(&model.graph.metadata, model.signature) {
             self.fill_in(exported);
         }
+        Ok(())
     }
 
     fn load(&self, model: ModelContext<'_>) -> Result<Arc<dyn Handler>, SettingError> {
@@ -119,6 +121,13 @@ impl TaskKind for Predict {
 }
 
 impl Handler for Predictor {
+    fn kind(&self) -> &'static str {
+        match self.answer {
+            Answer::Labels { .. } => "image classification",
+            Answer::Yolo(..) | Answer::Corners(_) => "object detection",
+        }
+    }
+
     fn accept(
         self: Arc<Self>,
         model: &ModelName,

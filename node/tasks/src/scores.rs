@@ -2,6 +2,34 @@
 
 use std::cmp::Ordering;
 
+use serde::{Deserialize, Serialize};
+
+/// What turns a model's outputs into scores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Activation {
+    /// Exactly one label applies.
+    Softmax,
+    /// Each label applies or not, independently.
+    Sigmoid,
+    /// The outputs are the scores.
+    None,
+}
+
+impl Activation {
+    pub(crate) fn apply(self, scores: &mut [f32]) {
+        match self {
+            Self::Softmax => softmax(scores),
+            Self::Sigmoid => scores.iter_mut().for_each(|score| *score = sigmoid(*score)),
+            Self::None => {}
+        }
+    }
+}
+
+pub(crate) fn sigmoid(logit: f32) -> f32 {
+    1.0 / (1.0 + (-logit).exp())
+}
+
 /// The order of scores, best first; what is no number comes last.
 pub(crate) fn best_first(a: f64, b: f64) -> Ordering {
     a.is_nan().cmp(&b.is_nan()).then(b.total_cmp(&a))

@@ -176,6 +176,8 @@ fn engine(text: &mut String, engine: &EngineInfo, slots: u32) {
         isolation: _,
         rollout,
         text: language,
+        tasks: _,
+        task_rejection: _,
     } = engine;
     let threads = if *threads == 1 { "one thread".to_owned() } else { format!("{threads} threads") };
     match language {

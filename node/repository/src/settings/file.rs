@@ -282,14 +282,23 @@ impl Folder {
     /// # Errors
     /// It is there and cannot be read.
     pub fn find(&self, name: &str, bytes_max: u64) -> Result<Option<String>, String> {
+        let text = self.find_bytes(name, bytes_max)?.map(text::read).transpose();
+        text.map_err(|error| format!("{name} {error}"))
+    }
+
+    /// Like [`Self::find`], for a binary file.
+    ///
+    /// # Errors
+    /// It is there and cannot be read.
+    pub fn find_bytes(&self, name: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, String> {
         let path = Path::new(name);
         let plain = path.components().all(|part| matches!(part, Component::Normal(_)));
         if name.is_empty() || !plain {
             return Err(format!("{name:?} leads out of the model's directory: name a file in it"));
         }
         for place in &self.places {
-            match read_inside(&self.root, &place.join(path), bytes_max) {
-                Ok(text) => return Ok(Some(text)),
+            match bytes_inside(&self.root, &place.join(path), bytes_max) {
+                Ok(bytes) => return Ok(Some(bytes)),
                 Err(ReadError::Missing) => {}
                 Err(error) => return Err(format!("{name} {error}")),
             }
@@ -316,6 +325,10 @@ enum ReadError {
 
 /// Reads a file that lies in `root`, wherever links lead within it.
 fn read_inside(root: &Path, path: &Path, bytes_max: u64) -> Result<String, ReadError> {
+    Ok(text::read(bytes_inside(root, path, bytes_max)?)?)
+}
+
+fn bytes_inside(root: &Path, path: &Path, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
     let real = fs::canonicalize(path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => ReadError::Missing,
         _ => ReadError::Unreadable(error),
@@ -333,7 +346,7 @@ fn read_inside(root: &Path, path: &Path, bytes_max: u64) -> Result<String, ReadE
     if bytes_max < bytes.len() as u64 {
         return Err(ReadError::TooLarge(bytes_max));
     }
-    Ok(text::read(bytes)?)
+    Ok(bytes)
 }
 
 /// The key that is unknown and those that are known, out of the parser's message.

@@ -285,7 +285,7 @@ fn a_call_of_many_runs_ends_between_two_of_them_when_nobody_waits() {
     let (_, settings) = Source::read(home.path(), Path::new("lexicon/model.toml"), schema()).unwrap();
     let model = fs::canonicalize(home.path()).unwrap().join("lexicon/1/model.onnx");
     let folder = Folder::new(home.path(), &model, Path::new("lexicon/model.toml")).unwrap();
-    let tasks = Tasks::new(&settings, &signature, &folder, &BTreeMap::new()).unwrap();
+    let tasks = Tasks::new(&settings, &signature, &folder, &Default::default()).unwrap();
     let params = Request::of("lexicon").task(Task::Embed).outbound().params;
     let texts = bytes_tensor(std::iter::repeat_n(&b"weld"[..], 320)).unwrap();
     let texts = Tensor::new(Task::TEXT, Datatype::Bytes, vec![320], texts.into()).unwrap();

@@ -1,6 +1,5 @@
-use std::{fs, path::Path};
+use std::{collections::BTreeMap, fs, path::Path};
 
-use lineside_node_repository::settings::Folder;
 use lineside_node_repository::settings::Source;
 use lineside_wire::{Datatype, TensorSpec};
 
@@ -28,7 +27,7 @@ fn parse(text: &str) -> Settings {
 }
 
 fn section<K: TaskKind>(settings: &Settings) -> K {
-    typed(&settings.tasks[K::TASK.as_str()])
+    typed(&settings.tasks[K::SECTION])
 }
 
 #[test]
@@ -145,7 +144,12 @@ fn sections_name_the_files_that_they_read() {
 fn a_task_is_implied_only_where_the_settings_name_none() {
     let export =
         [("task", "detect"), ("names", "['dent']")].map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let implied = |text: &str, metadata| imply_task(&mut parse(text), metadata, &Signature::default());
+    let home = tempfile::tempdir().unwrap();
+    let folder = Folder::new(home.path(), &home.path().join("weld.onnx"), Path::new("weld.toml")).unwrap();
+    let implied = |text: &str, metadata: &BTreeMap<String, String>| {
+        let graph = ScannedModel { metadata: metadata.clone(), ..ScannedModel::default() };
+        imply_task(&mut parse(text), &Signature::default(), &folder, &graph)
+    };
     let (export, none) = (BTreeMap::from(export), BTreeMap::new());
     assert_eq!(implied("", &export), Some("images"));
     assert_eq!([implied("", &none), implied("[predict]", &export), implied("[embed]", &export)], [None; 3]);
@@ -161,7 +165,13 @@ fn the_settings_of_a_loaded_task_include_what_the_export_says() {
     let home = tempfile::tempdir().unwrap();
     let folder = Folder::new(home.path(), &home.path().join("weld.onnx"), Path::new("weld.toml")).unwrap();
     let settings = parse("[predict]");
-    let tasks = Tasks::new(&settings, &signature, &folder, &export).unwrap();
+    let tasks = Tasks::new(
+        &settings,
+        &signature,
+        &folder,
+        &ScannedModel { metadata: export, ..ScannedModel::default() },
+    )
+    .unwrap();
     let written = parse("[predict]\nresize = \"crop\"\nlabels = [\"dent\"]\n");
     assert_eq!(tasks.effective_settings(&settings), effective_settings(&written));
 }
