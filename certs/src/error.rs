@@ -148,7 +148,7 @@ pub enum IdentityError {
 
 impl IdentityError {
     /// What to do about a file that nothing can replace.
-    pub(crate) const RESTORE: &str = "restore it from a backup, or move the directory away and join anew with a \
+    pub(crate) const RESTORE: &str = "restore it from a backup, or move the directory away and join again with a \
                                       line of `lineside token create`";
     /// What to do about a trust list.
     pub(crate) const FETCHED_ANEW: &str =

@@ -51,7 +51,7 @@ pub struct Token {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
     /// It begins as something else.
-    #[error("this is no join token (one begins with {PREFIX}): {COPY}")]
+    #[error("this is not a join token (one begins with {PREFIX}): {COPY}")]
     NotAToken,
     /// It is of a format that this release does not know.
     #[error("this join token is of another release of lineside: use the same release on both machines")]

@@ -177,7 +177,7 @@ fn absence(rows: &[MemberRow], row: &MemberRow) -> Option<ClusterDiagnostic> {
 fn cordon(rows: &[MemberRow], row: &MemberRow) -> Option<ClusterDiagnostic> {
     row.member.as_ref().filter(|member| member.cordoned && row.state == "alive")?;
     let name = label(rows, row);
-    let message = format!("{name} is cordoned: it takes no new work until `lineside undrain {name}`");
+    let message = format!("{name} is cordoned: it takes no new work until `lineside uncordon {name}`");
     Some(ClusterDiagnostic::warning(subject::CORDON, message).on(row))
 }
 
@@ -187,10 +187,8 @@ fn unshared(rows: &[MemberRow]) -> Option<ClusterDiagnostic> {
     let unshared = nodes.iter().filter(|(_, member)| member.shared.is_none());
     let names: Vec<_> = unshared.map(|(row, _)| label(rows, row)).collect();
     (nodes.len() > 1 && !names.is_empty()).then(|| {
-        let message = format!(
-            "{} copies no models from the others, nor they from it: node.share = true there changes that",
-            name_list(&names)
-        );
+        let message =
+            format!("{} does not replicate models: node.share = true there changes that", name_list(&names));
         ClusterDiagnostic::warning(subject::SHARING, message)
     })
 }

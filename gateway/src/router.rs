@@ -287,7 +287,7 @@ impl<'a> Exchange<'a> {
         if rejection.name() == FaultCode::Internal.name() {
             tracing::error!(request_id, route, code, reason, "internal error");
         } else {
-            tracing::debug!(request_id, route, code, reason, "a request was refused");
+            tracing::debug!(request_id, route, code, reason, "a request was rejected");
         }
         if self.as_openai {
             let body = openai::error_body(&rejection);

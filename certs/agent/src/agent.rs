@@ -307,7 +307,7 @@ impl<H: Host> Agent<H> {
                     // A member without the key whose own clock is wrong, say. If it goes on refusing, that is noted
                     // again.
                     self.parts.refusals.forget_asked(&self.asked);
-                    tracing::debug!(reason, "nobody who refuses this member's certificate gives it another");
+                    tracing::debug!(reason, "no member that rejects this member's certificate can renew it");
                 }
             }
         }

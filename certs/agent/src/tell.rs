@@ -20,8 +20,7 @@ pub(crate) fn alarm(alarm: Alarm, left: Duration) {
             "this member's certificate expires soon, and other members will then reject it: start a CA host"
         ),
         Alarm::Expired => tracing::error!(
-            "this member's certificate has ended, and the others refuse it: it asks for a new one until a member with the \
-             authority's key gives it one"
+            "this member's certificate has expired, and the others reject it: it requests a new one until a CA host issues it"
         ),
         Alarm::None => {}
     }

@@ -21,7 +21,7 @@ pub enum AuthorityError {
     )]
     Exists(PathBuf),
     /// There is none.
-    #[error("{} holds no authority: run this on a machine with the authority's key, or name its data directory", .0.display())]
+    #[error("{} holds no CA: run this on a CA host, or name its data directory", .0.display())]
     Missing(PathBuf),
     /// A part of it is not there.
     #[error(

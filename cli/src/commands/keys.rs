@@ -482,6 +482,6 @@ mod tests {
         let refused = CreateArgs { model: vec!["../x".to_owned()], ..order(&machine, "press-7") }.create();
         assert!(refused.err().unwrap().text().contains("../x"));
         let elsewhere = TestMachine::empty("weld");
-        assert!(order(&elsewhere, "press-7").create().err().unwrap().text().contains("authority's key"));
+        assert!(order(&elsewhere, "press-7").create().err().unwrap().text().contains("on a CA host"));
     }
 }

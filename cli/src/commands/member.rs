@@ -195,7 +195,7 @@ fn start(
     log::hold_back(&loaded.config.log);
     match beginning {
         Beginning::Usual => {}
-        Beginning::OnTrial => tracing::info!("new settings are on trial"),
+        Beginning::OnTrial => tracing::info!("new settings are being validated"),
         Beginning::TakenBack => {
             tracing::error!("the last start, with new settings, failed: they were rolled back");
         }

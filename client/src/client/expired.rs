@@ -32,7 +32,7 @@ pub(super) async fn make_valid(
             return Err(IdentityError::Revoked { name: present.name().to_owned() });
         }
         Err(refused) => {
-            info!(reason = refused.reason, "the certificate has ended, and nobody renewed it");
+            info!(reason = refused.reason, "the certificate has expired, and was not renewed");
             return Err(over);
         }
     };

@@ -50,7 +50,7 @@ async fn accept(inner: Arc<Inner>) {
         if !handshakes.has_room(proved) || inner.endpoint.open_connections() >= CONNECTIONS_MAX {
             if let Some(times) = strangers.crowded.count() {
                 let open = inner.endpoint.open_connections();
-                warn!(%remote, running, open, times, "connection refused: too many at once");
+                warn!(%remote, running, open, times, "connection rejected: too many at once");
             }
             incoming.refuse();
             continue;
@@ -90,7 +90,7 @@ async fn handshake(inner: Arc<Inner>, incoming: Incoming, running: Handshake, st
     }
     let Some(identity) = strangers.judge(&inner, &connection) else { return };
     let Some(stranger) = strangers.admit(&identity) else {
-        debug!(%remote, node = %identity.node, "connection refused: too many of one peer without a hello");
+        debug!(%remote, node = %identity.node, "connection rejected: too many of one peer without a hello");
         return connection
             .close(VarInt::from(CloseCode::TooManyConnections), b"say hello on the others first");
     };
@@ -172,7 +172,7 @@ impl Strangers {
             ) => Refusal::NotAMember,
         };
         if let Some(times) = self.refused.count() {
-            warn!(%remote, reason = %refusal, times, "connection refused");
+            warn!(%remote, reason = %refusal, times, "connection rejected");
         }
         let (code, reason) = close_of(refusal);
         connection.close(VarInt::from(code), reason.as_bytes());
@@ -196,7 +196,7 @@ impl Strangers {
             tls_alert(error).and_then(|alert| Some((Refusal::from_alert(alert), self.refused.count()?)));
         match told {
             Some((reason, times)) => {
-                warn!(%remote, %reason, times, "connection refused: the handshake failed");
+                warn!(%remote, %reason, times, "connection rejected: the handshake failed");
             }
             None => debug!(%remote, %error, "the handshake failed"),
         }

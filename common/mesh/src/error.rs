@@ -32,7 +32,7 @@ pub enum BindError {
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum DialError {
     /// No answer in time.
-    #[error("no answer from {address} within {within:?}; is a member running there, and UDP open between?")]
+    #[error("no response from {address} within {within:?}; is a member running there, and UDP open between?")]
     Timeout {
         /// The address that was dialled.
         address: SocketAddr,
@@ -209,14 +209,14 @@ impl From<CloseCode> for VarInt {
 }
 
 /// What a close says beside its code when the peer's authority was replaced.
-const RETIRED_AUTHORITY: &str = "the authority that signed the certificate is trusted no longer";
+const RETIRED_AUTHORITY: &str = "the CA that signed the certificate is no longer trusted";
 
 /// How a peer that may not stay is told so: the code, and a text that says what the code alone does not.
 pub(crate) const fn close_of(refusal: Refusal) -> (CloseCode, &'static str) {
     match refusal {
         Refusal::Revoked => (CloseCode::Revoked, "the certificate was revoked"),
         Refusal::RetiredAuthority => (CloseCode::Revoked, RETIRED_AUTHORITY),
-        Refusal::Expired => (CloseCode::Expired, "a certificate of this connection has ended"),
+        Refusal::Expired => (CloseCode::Expired, "a certificate of this connection has expired"),
         Refusal::Missing => (CloseCode::NoCertificate, "a certificate is wanted"),
         Refusal::UnknownAuthority => (CloseCode::NotAMember, "another cluster"),
         Refusal::NotAMember

@@ -258,7 +258,7 @@ impl Peer {
         loop {
             match standing.due().await {
                 Due::Retire => {
-                    debug!(peer = %self.identity.node, "a certificate ends soon: new calls dial anew");
+                    debug!(peer = %self.identity.node, "a certificate expires soon: new calls reconnect");
                     self.retired.store(true, Ordering::Relaxed);
                 }
                 Due::Close(refusal) => return refusal,

@@ -72,7 +72,7 @@ pub(crate) async fn follow(mesh: Weak<Inner>, mut changes: watch::Receiver<u64>,
             () = sleep(JOIN_CERTIFICATES_EVERY) => {}
         }
         let Some(inner) = mesh.upgrade() else { return };
-        debug!("the TLS settings are made anew");
+        debug!("the TLS settings were rebuilt");
         inner.make_settings();
     }
 }

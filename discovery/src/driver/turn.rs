@@ -107,7 +107,7 @@ impl Driver {
             Verdict::WrongIdentity => {
                 self.counters.dials_wrong_identity += 1;
                 if dial.expect.is_none() {
-                    tracing::warn!(%address, reason, "who answers at a seed's address is no member of this cluster");
+                    tracing::warn!(%address, reason, "the host at a seed's address is not a member of this cluster");
                 } else {
                     tracing::debug!(%address, reason, "somebody else than expected was at an address");
                 }

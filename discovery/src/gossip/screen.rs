@@ -89,7 +89,7 @@ impl Gossip {
         let bytes = screened.as_deref().unwrap_or(bytes);
         if let Err(error) = self.swim.handle_data(bytes, &mut self.runtime) {
             self.counters.malformed += 1;
-            tracing::debug!(%from, %error, "a gossip packet was refused");
+            tracing::debug!(%from, %error, "a gossip packet was rejected");
         }
         self.tell_suspect(&source, now);
         if is_declared_down {

@@ -103,7 +103,7 @@ pub async fn answer(
         let code = status::counted(headers);
         record.tell(code);
         let reason = headers.get(Status::GRPC_MESSAGE);
-        span.in_scope(|| tracing::debug!(code, ?reason, "a call was refused"));
+        span.in_scope(|| tracing::debug!(code, ?reason, "a call was rejected"));
     }
     if explain {
         let flight = state.as_ref().ok().and_then(|state| state.flight());

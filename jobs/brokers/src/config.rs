@@ -136,7 +136,7 @@ impl BrokerConfig {
         }
         match self.kind {
             Kind::Folder if self.directory().is_absolute() => Ok(()),
-            Kind::Folder => Err("url must be an absolute path, such as /srv/pictures".to_owned()),
+            Kind::Folder => Err("url must be an absolute path, such as /srv/images".to_owned()),
             #[cfg(feature = "mqtt")]
             Kind::Mqtt | Kind::Mqtt3 => crate::server::Server::of(&self.url, crate::mqtt::SCHEMES).map(drop),
             #[cfg(feature = "rabbitmq")]

@@ -51,7 +51,7 @@ impl Commands<'_> {
             let text = if *restore {
                 format!("{name}{what} was not removed from the cluster")
             } else {
-                format!("no member that shares its models has {name}{what}")
+                format!("no member with model distribution has {name}{what}")
             };
             return Err(Fault::new(FaultCode::ModelNotFound, text));
         };
@@ -123,7 +123,7 @@ impl Commands<'_> {
         match to {
             _ if there.is_empty() => Err(Fault::new(
                 FaultCode::ModelNotFound,
-                format!("no member that shares its models has {name}"),
+                format!("no member with model distribution has {name}"),
             )),
             Some(to) if !there.contains(&to) => Err(rejected(format!(
                 "no running member has {name} version {to}, or it was removed; {history}"

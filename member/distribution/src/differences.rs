@@ -51,7 +51,7 @@ impl Differences<'_> {
             more => format!("; {more} more versions differ (`lineside models copies`)"),
         };
         Some(format!(
-            "{name} version {version} is another file here than the one that came from {}, which the other members have: \
+            "{name} version {version} differs here from the file that came from {}, which the other members have: \
              `lineside models push {path}` makes it the next version everywhere, or delete it here{more}",
             (self.name_of)(elsewhere.origin)
         ))

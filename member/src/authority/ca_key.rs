@@ -35,7 +35,7 @@ pub(crate) fn open(config: &Config, identity: &Identity) -> Result<LocalCa, Memb
             return Err(error).or_fail(FailureKind::Config, "the CA key is not safe to use", "");
         }
         Err(error) => {
-            tracing::error!(%error, "the authority on this machine cannot be used: no certificate is issued here");
+            tracing::error!(%error, "the CA on this machine cannot be used: no certificate is issued here");
             let problem = format!("{}; then start this member again", unreadable(&error));
             return Ok(LocalCa { authority: None, problem: Some(problem) });
         }
@@ -100,7 +100,7 @@ fn load(config: &Config, directory: &Path) -> Result<Option<Authority>, Authorit
 /// Tells that the keys here sign no more.
 pub(crate) fn log_superseded() {
     tracing::warn!(
-        "the authority's key here signs no more: it was rotated on another machine; copy the directory of the \
+        "the CA key here no longer signs: it was rotated on another machine; copy the directory of the \
          authority from there, or remove this one"
     );
 }

@@ -354,7 +354,7 @@ impl CaWorker {
         // One that comes later holds what this one did: their numbers grow.
         self.missed = None;
         match self.authority.merge(&seen, self.clock.now()) {
-            Ok(true) => tracing::info!("another holder of the authority's key changed something: taken in"),
+            Ok(true) => tracing::info!("merged changes from another CA host"),
             Ok(false) => {}
             Err(error) => {
                 tracing::warn!(%error, "a trust list from another CA host was not accepted");
@@ -384,7 +384,7 @@ impl CaWorker {
                 self.version = Some(version);
                 self.refresh_at = now + CERTIFICATES_EVERY;
                 if self.problem.swap(None).is_some() {
-                    tracing::info!("the authority on this machine can be read again");
+                    tracing::info!("the CA on this machine can be read again");
                 }
             }
             Err(error) => {
@@ -421,7 +421,7 @@ fn join_fault(refusal: &JoinRefusal) -> Fault {
         JoinRefusal::Unknown | JoinRefusal::Expired | JoinRefusal::Used | JoinRefusal::OtherRole(_) => {
             Fault::new(
                 FaultCode::PermissionDenied,
-                "the token is not good here: it is unknown, used, over, or for another role",
+                "the token is invalid: it is unknown, used, expired, or for another role",
             )
         }
         JoinRefusal::Request(_) => Fault::new(FaultCode::InvalidParams, refusal.to_string()),

@@ -30,7 +30,7 @@ pub(crate) fn checks(roster: &Roster, local: &LocalMember, certificate_left: Dur
 /// Without a valid one no node answers this gateway.
 fn certificate(left: Duration) -> Result<(), String> {
     if left.is_zero() {
-        Err("this member's certificate has ended: the others refuse it".to_owned())
+        Err("this member's certificate has expired: the others reject it".to_owned())
     } else {
         Ok(())
     }

@@ -84,8 +84,7 @@ impl Upload {
         let roster = cluster_state.roster();
         let rows = push_targets(roster.rows());
         if rows.is_empty() {
-            let text =
-                "no member of this cluster shares its models (node.share): copy the file to each of them";
+            let text = "no member of this cluster has model distribution on (node.share): copy the file to each of them";
             return Err(Fault::new(FaultCode::ModelUnavailable, text));
         }
         let directory = data_dir.join(UPLOADS_DIRECTORY);

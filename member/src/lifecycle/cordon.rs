@@ -232,7 +232,7 @@ impl OperatorOrders {
             if cordon {
                 tracing::info!(by, "cordoned: no new work is taken, what is here is finished");
             } else {
-                tracing::info!(by, "work is taken again (member.undrain)");
+                tracing::info!(by, "uncordoned (member.undrain)");
             }
             let file = state.join(CORDON_FILE);
             let keep = move || keep(&file, cordon, &by).map_err(|error| error.to_string());

@@ -46,7 +46,7 @@ pub(crate) async fn stop(
 ) -> Result<Shutdown, MemberError> {
     match &why {
         StopReason::Ordered(who) => {
-            tracing::info!(order = who, "leaving: what runs is finished, nothing new is taken");
+            tracing::info!(order = who, "draining: running requests finish, new ones are rejected");
         }
         StopReason::Broken(reason) => {
             tracing::error!(reason, "this member cannot continue");

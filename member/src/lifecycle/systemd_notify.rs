@@ -119,7 +119,7 @@ impl SystemdNotifier {
     pub(crate) fn stopping(&self, within: Duration) {
         let extend = within.as_micros();
         self.tell(&format!(
-            "STOPPING=1\nSTATUS=Leaving: what runs is finished\nEXTEND_TIMEOUT_USEC={extend}"
+            "STOPPING=1\nSTATUS=Draining: running requests finish\nEXTEND_TIMEOUT_USEC={extend}"
         ));
     }
 

@@ -73,11 +73,11 @@ impl Watchdog {
         let now = self.cluster_state.roster().status();
         let local = self.local.state();
         let what = match (gossips, self.local.is_loaded(), local.cordoned) {
-            _ if local.draining => "Leaving: what runs is finished",
-            (false, ..) => "Stuck: the gossip thread stands still",
+            _ if local.draining => "Draining: running requests finish",
+            (false, ..) => "Stuck: the gossip thread does not respond",
             (true, false, _) => "Starting: models are being loaded",
             (true, true, true) => "Cordoned: takes no new work",
-            (true, true, false) => "Takes part",
+            (true, true, false) => "Serving",
         };
         let defects = match panic_hook::count() {
             0 => String::new(),

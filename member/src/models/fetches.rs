@@ -159,9 +159,9 @@ impl Fetches {
         let times = self.failures.get(&copy.manifest).map_or(0, |failure| failure.times);
         let wait = AGAIN.saturating_mul(1 << times.min(8)).min(AGAIN_MAX);
         let ModelCopy { name, version, .. } = copy;
-        let reason = format!("{name} version {version} cannot be copied here: {error}; retrying");
+        let reason = format!("{name} version {version} cannot be replicated here: {error}; retrying");
         if times == 0 {
-            tracing::warn!(model = %name, %version, %error, "a model cannot be copied here: retrying");
+            tracing::warn!(model = %name, %version, %error, "a model cannot be replicated here: retrying");
         }
         let again = Instant::now() + wait;
         self.failures.insert(copy.manifest, Failure { times: times + 1, again, reason });

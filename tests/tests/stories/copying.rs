@@ -81,7 +81,7 @@ async fn a_model_is_pushed_to_one_machine_and_removed_from_all() {
         serves(&floor, name, "sum", &[1]).await;
     }
     let unknown = floor.lineside("weld", &["models", "rm", "nothing"]).await;
-    unknown.assert_failed(1, &["no member that shares its models has nothing"]);
+    unknown.assert_failed(1, &["no member with model distribution has nothing"]);
 }
 
 #[tokio::test]
@@ -214,7 +214,7 @@ async fn a_full_disk_is_told_and_the_model_comes_when_there_is_room() {
     floor.start(weld).await;
     floor.member("weld").fill_disk(true);
     floor.start(Plan::up("press").set("node.share", true)).await;
-    tells(&floor, "weld", "add version 1 cannot be copied here").await;
+    tells(&floor, "weld", "add version 1 cannot be replicated here").await;
     floor.member("weld").fill_disk(false);
     serves(&floor, "weld", "add", &[1]).await;
 }
@@ -225,7 +225,7 @@ async fn two_files_under_one_version_serve_where_they_lie_and_are_told() {
     floor.start(Plan::up("press").set("node.share", true)).await;
     serves(&floor, "press", "add", &[1]).await;
     floor.start(Plan::up("weld").set("node.share", true).serving("slow-add", "add")).await;
-    tells(&floor, "weld", "add version 1 is another file here than the one that came from press").await;
+    tells(&floor, "weld", "add version 1 differs here from the file that came from press").await;
     for name in ["press", "weld"] {
         serves(&floor, name, "add", &[1]).await;
     }

@@ -267,7 +267,7 @@ async fn a_second_order_ends_a_member_at_once_and_its_calls_are_done_elsewhere()
     // The first signal after an order by a call is no second one.
     let told = floor.lineside("weld", &["drain", "--no-wait"]).await;
     assert_eq!(told.code, Some(0), "{}", told.stderr);
-    floor.member("weld").logs(PATIENCE, &["leaving: what runs is finished"]).await;
+    floor.member("weld").logs(PATIENCE, &["draining: running requests finish"]).await;
     load.answers(2).await;
     assert_eq!(floor.member_mut("weld").ended(PATIENCE).await.code(), Some(0));
 
@@ -307,7 +307,7 @@ async fn a_supervisor_hears_that_a_member_is_ready_lives_reads_its_settings_and_
     floor.start(plan).await;
     let mut heard = Vec::new();
     hears(&socket, &mut heard, "READY=1").await;
-    hears(&socket, &mut heard, "STATUS=Takes part").await;
+    hears(&socket, &mut heard, "STATUS=Serving").await;
     assert!(!floor.lineside("press", &["models"]).await.stdout.contains("LOADING"), "ready is after loading");
     let signs = heard.iter().filter(|line| *line == "WATCHDOG=1").count();
     hears(&socket, &mut heard, "WATCHDOG=1").await;

@@ -29,7 +29,7 @@ async fn a_node_of_another_cluster_is_refused_and_told_why() {
     floor.start(Plan::node("stranger").in_directory(data)).await;
 
     floor.member("stranger").logs(PATIENCE, &["different clusters", "lineside token create"]).await;
-    floor.member("press").logs(PATIENCE, &["connection refused"]).await;
+    floor.member("press").logs(PATIENCE, &["connection rejected"]).await;
     let after = floor.seen_by("press").await.unwrap();
     assert_eq!(names(&after), names(&before));
     assert!(after.members.iter().all(|row| row.state == "alive"), "{after:?}");

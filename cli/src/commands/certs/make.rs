@@ -229,7 +229,7 @@ mod tests {
         let admin = AdminArgs { ca: machine.ca(), name: "me".to_owned(), out: machine.beside("me") };
         let refused = admin.make().unwrap_err();
         assert_eq!(refused.exit, Exit::Failure);
-        assert!(refused.text().contains("machine with the authority's key"), "{}", refused.text());
+        assert!(refused.text().contains("on a CA host"), "{}", refused.text());
         assert!(!machine.beside("me").exists());
     }
 }

@@ -477,7 +477,7 @@ mod tests {
         .unwrap();
         let (shown, broken) = look(&machine, None).unwrap();
         assert_eq!(shown.certificates.len(), 2, "{shown:?}");
-        assert!(broken.unwrap().text().contains("join anew"));
+        assert!(broken.unwrap().text().contains("join again"));
 
         fs::write(machine.authority().join("ca-g1.pem"), "-----BEGIN CERTIFICATE-----\nAAAA").unwrap();
         let (_, broken) = look(&machine, Some(machine.authority())).unwrap();

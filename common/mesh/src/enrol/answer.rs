@@ -79,7 +79,7 @@ impl Joins {
             Err(_) => (&self.refusals, REFUSAL_TIME_MAX),
         };
         let Ok(_place) = places.try_acquire() else {
-            debug!(%remote, "join refused: too many at once");
+            debug!(%remote, "join rejected: too many at once");
             return close(&connection, CloseCode::TooManyConnections, "too many join at once");
         };
         let mut joined = false;

@@ -84,7 +84,7 @@ pub enum JoinError {
         retry_after: Duration,
     },
     /// No answer in time.
-    #[error("no answer from {address} within {within:?}; is a member running there, and UDP open between? {}", spent(*sent))]
+    #[error("no response from {address} within {within:?}; is a member running there, and UDP open between? {}", spent(*sent))]
     Timeout {
         /// The address that was dialled.
         address: SocketAddr,

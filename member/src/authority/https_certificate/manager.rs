@@ -316,7 +316,7 @@ fn tell_issued(certificate: &WebCertificate, left_out: &[WebName]) {
     tracing::info!(
         names = texts(certificate.names()),
         good_for_s = certificate.life().validity().as_secs(),
-        "the cluster's authority issued a certificate for HTTPS, which is in force for new connections"
+        "the CA issued an HTTPS certificate, which new connections use"
     );
     if !left_out.is_empty() {
         tracing::warn!(
