@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 import huggingface_hub
 import onnxruntime_genai
 import pytest
-import transformers
 from harness import Member
 
 CHAT = "HuggingFaceTB/SmolLM2-135M-Instruct"
@@ -44,7 +43,7 @@ def assert_serves(home, expected, chats):
 
 @pytest.mark.parametrize("precision", ["int4", "fp32"])
 def test_a_folder_of_genais_builder(tmp_path, monkeypatch, precision):
-    monkeypatch.setenv("PYTHONPATH", f"{sys.prefix}/builder")
+    monkeypatch.setenv("PYTHONPATH", f"{sys.prefix}/transformers5")
     folder = export(tmp_path, "onnxruntime_genai.models.builder", "-i", published(CHAT), "-p", precision, "-e", "cpu", "-o")
     model = onnxruntime_genai.Model(str(folder))
     tokenizer = onnxruntime_genai.Tokenizer(model)
@@ -61,6 +60,9 @@ def test_a_folder_of_genais_builder(tmp_path, monkeypatch, precision):
 
 @pytest.mark.parametrize("name", [CHAT, BASE])
 def test_a_folder_of_optimum(tmp_path, name):
+    # It loads PyTorch, which other tests should not wait for.
+    import transformers
+
     source = published(name)
     export(tmp_path, "optimum.commands.optimum_cli", "export", "onnx", "-m", source, "--task", "text-generation-with-past")
     model = transformers.AutoModelForCausalLM.from_pretrained(source)
