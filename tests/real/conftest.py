@@ -3,6 +3,7 @@
 import numpy
 import onnxruntime
 import pytest
+import references
 from harness import ROOT
 from wire import Node
 
@@ -37,3 +38,7 @@ def judge():
 @pytest.fixture
 def random():
     return numpy.random.default_rng(20261101)
+
+
+def pytest_terminal_summary(terminalreporter):
+    references.report(terminalreporter.write_line)

@@ -35,9 +35,9 @@ def run(
 
 
 def copy_models(repository: Path, names: Iterable[str]) -> Path:
-    """Copies sample, test or published models into a model repository, and returns it."""
+    """Copies sample, test, exported or published models into a model repository, and returns it."""
     for name in names:
-        sources = (ROOT / "models" / folder / name for folder in ["repository", "test", "real"])
+        sources = (ROOT / "models" / folder / name for folder in ["repository", "test", "exported", "real"])
         shutil.copytree(next(source for source in sources if source.is_dir()), repository / name)
     return repository
 
