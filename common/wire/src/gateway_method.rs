@@ -8,3 +8,9 @@ pub const REQUESTS_LIST: &str = "requests.list";
 pub const REQUESTS_GET: &str = "requests.get";
 /// The line with which one machine joins.
 pub const TOKENS_CREATE: &str = "tokens.create";
+/// Runs a model on an image, a text or a table.
+pub const PREDICT: &str = "predict";
+/// Creates embeddings of texts.
+pub const EMBED: &str = "embed";
+/// Sorts documents by their relevance to a query.
+pub const RERANK: &str = "rerank";
