@@ -29,7 +29,7 @@ macro_rules! files {
 }
 
 /// Each file with its name and type. The first is the page itself, at `/`.
-const FILES: [(&str, &str, &str); 20] = files![
+const FILES: [(&str, &str, &str); 28] = files![
     "index.html": HTML,
     "page.css": STYLE,
     "icon.svg": IMAGE,
@@ -47,6 +47,14 @@ const FILES: [(&str, &str, &str); 20] = files![
     "machines.js": SCRIPT,
     "models.js": SCRIPT,
     "try.js": SCRIPT,
+    "tasks.js": SCRIPT,
+    "trial.js": SCRIPT,
+    "prediction.js": SCRIPT,
+    "try-chat.js": SCRIPT,
+    "try-image.js": SCRIPT,
+    "try-table.js": SCRIPT,
+    "try-tensors.js": SCRIPT,
+    "try-text.js": SCRIPT,
     "snippets.js": SCRIPT,
     "requests.js": SCRIPT,
     "jobs.js": SCRIPT,

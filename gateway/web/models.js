@@ -115,7 +115,7 @@ function details(name, versions) {
 }
 
 /** @param {any} engine @returns {string[]} */
-const notes = (engine) => [...(engine.warnings ?? []), engine.finding, engine.isolation?.killed_by].filter(Boolean);
+const notes = (engine) => [engine.task_rejection, ...(engine.warnings ?? []), engine.finding, engine.isolation?.killed_by].filter(Boolean);
 
 /** @param {string} title @param {import("./live.js").Tensor[]} list */
 function tensors(title, list) {

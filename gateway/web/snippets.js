@@ -4,6 +4,7 @@ import { h } from "./dom.js";
 import { changed, key } from "./live.js";
 import { quoted } from "./health.js";
 import { command } from "./parts.js";
+import { DOCUMENTS, QUERY, TEXT, exampleRow, sectionOf } from "./tasks.js";
 import { t } from "./words.js";
 
 const LANGUAGES = ["curl", "Python", "Rust"];
@@ -36,15 +37,20 @@ function choose(name) {
  */
 
 /** @param {import("./live.js").Model} model @returns {Example} */
-export function requestOf({ name, tasks, engine, inputs }) {
+export function requestOf(model) {
+  const { name, engine, inputs } = model;
   const path = `/v2/models/${encodeURIComponent(name)}`;
   if (engine?.text) {
     return engine.text.chats
       ? { path: "/v1/chat/completions", json: { model: name, max_tokens: 100, messages: [{ role: "user", content: "Why do bearings wear?" }] } }
       : { path: "/v1/completions", json: { model: name, max_tokens: 100, prompt: "Bearings wear because" } };
   }
-  if (tasks?.includes("predict")) return { path: `${path}/predict`, file: "part.jpg" };
-  if (tasks?.includes("embed")) return { path: "/v1/embeddings", json: { model: name, input: ["The bearing is hot", "A scratch on the plate"] } };
+  const section = sectionOf(model);
+  if (section === "predict") return { path: `${path}/predict`, file: "part.jpg" };
+  if (section === "classify") return { path: `${path}/predict`, json: { text: TEXT } };
+  if (section === "table") return { path: `${path}/predict`, json: { rows: [exampleRow(model)] } };
+  if (section === "rerank") return { path: "/v1/rerank", json: { model: name, query: QUERY, documents: DOCUMENTS } };
+  if (section === "embed") return { path: "/v1/embeddings", json: { model: name, input: ["The bearing is hot", "A scratch on the plate"] } };
   const [only, ...others] = inputs;
   if (only && others.length === 0 && !isWritten(only)) return { path: `${path}/infer`, zeros: elements(only) * bytesOf(only.datatype) };
   // Several tensors, of which one is too long: no example of a line or two.

@@ -8,7 +8,10 @@ export const ROOT = resolve(import.meta.dirname, "../..");
 export const OUT = join(ROOT, "target/page");
 const BINARY = process.env.LINESIDE ?? join(ROOT, "target/debug/lineside");
 
-const SERVED = ["repository/add", "repository/embed", "repository/surface-defects", "repository/vibration-anomaly", "test/marks", "test/talk"];
+const SERVED = [
+  ...["add", "embed", "surface-defects", "vibration-anomaly"].map((name) => `repository/${name}`),
+  ...["anomaly", "entities", "marks", "reranker", "table-classes", "talk", "text-labels"].map((name) => `test/${name}`),
+];
 
 /** Far more than anything here takes; only a defect waits this long. */
 const PATIENCE_MS = 60_000;

@@ -13,7 +13,7 @@ const modules = createRequire(join(ROOT, "target/page-modules/package.json"));
 const { chromium } = modules("playwright-core");
 const AXE = modules.resolve("axe-core/axe.min.js");
 
-const VIEWS = ["now", "machines", "models", "models/add", "models/marks", "requests", "jobs"];
+const VIEWS = ["now", "machines", "models", "models/add", "models/marks", "models/table-classes", "requests", "jobs"];
 
 const browserPath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
 // Without these it looks for the hosts of its makers.
@@ -103,9 +103,92 @@ test("every view follows every other one", async () => {
   }
 });
 
+/** Sends a PNG file to the model that is shown. */
+const chooseImage = () => page.locator(".drop input").setInputFiles(join(ROOT, "models/samples/color/green.png"));
+
+/** Answers the next request for a prediction with this document, for what no small model gives on every input. */
+const predictOnce = (json) => page.route("**/predict", (route) => route.fulfill({ json }), { times: 1 });
+
+test("an anomaly detector shows its score and its heat map", async () => {
+  await go(page, "models/anomaly");
+  await page.getByRole("article", { name: "anomaly" }).locator(".drop").waitFor();
+  await chooseImage();
+  await page.getByRole("meter", { name: "Anomaly score" }).waitFor();
+  await page.locator("svg.boxes rect.heat").waitFor();
+  await shot(page, "anomaly");
+});
+
+test("polygons, visible keypoints and rotated boxes are drawn, and a cut list says so", async () => {
+  await go(page, "models/marks");
+  await page.getByRole("article", { name: "marks" }).locator(".drop").waitFor();
+  const corners = [[4, 1], [8, 4], [4, 8], [1, 4]];
+  const box = { label: "bolt", index: 0, score: 0.9, box: [1, 1, 8, 8] };
+  await predictOnce({ boxes: [{ ...box, polygons: [corners], keypoints: [[2, 2, 0.9], [3, 3, 0.1]] }, { ...box, rotated: { corners } }], truncated: true });
+  await chooseImage();
+  await page.getByText("The list is truncated").waitFor();
+  const counts = () => Promise.all(["polygon", "circle", "rect"].map((tag) => page.locator(`svg.boxes ${tag}`).count()));
+  await until("all shapes", async () => (await counts()).join() === "2,1,1");
+});
+
+test("a text gets its labels", async () => {
+  await go(page, "models/text-labels");
+  await page.getByLabel("Your text").fill("the bearing is hot");
+  await page.getByRole("button", { name: "Run", exact: true }).click();
+  await page.locator(".prediction meter").first().waitFor();
+});
+
+test("entities are marked by characters, and the text stays text", async () => {
+  await go(page, "models/entities");
+  const text = "🔧 <img src=x onerror=alert(1)> Maria";
+  await page.getByRole("article", { name: "entities" }).getByLabel("Your text").fill(text);
+  const run = page.getByRole("button", { name: "Run", exact: true });
+  await run.click();
+  await page.locator(".entities").waitFor();
+  await predictOnce({ entities: [{ label: "PERSON", score: 0.9, text: "Maria", start: 31, end: 36 }] });
+  await run.click();
+  await page.locator(".entities mark", { hasText: /^MariaPERSON$/ }).waitFor();
+  assert.equal(await page.locator(".entities").textContent(), `${text}PERSON`);
+  await shot(page, "entities");
+});
+
+test("documents are reranked", async () => {
+  await go(page, "models/reranker");
+  await page.getByLabel("Documents, one per line").fill("<b>the bearing is hot</b>\na scratch");
+  await page.getByRole("button", { name: "Rerank" }).click();
+  await page.locator(".prediction li", { hasText: "<b>the bearing is hot</b>" }).waitFor();
+  assert.equal(await page.locator(".prediction li").count(), 2);
+});
+
+test("a table is pasted or chosen, and each row gets its class", async () => {
+  await go(page, "models/table-classes");
+  const classes = page.locator(".rows td", { hasText: /^(good|worn)$/ });
+  await page.getByLabel("Rows, as CSV or JSON").waitFor();
+  await page.getByRole("button", { name: "Run", exact: true }).click();
+  await until("the example's row", async () => (await classes.count()) === 1);
+  const buffer = Buffer.from("\ufefftemperature;pressure\r\n71,5;2,1\r\n20;1\r\n");
+  await page.locator(".drop input").setInputFiles({ name: "shift.csv", mimeType: "application/vnd.ms-excel", buffer });
+  await until("the file's rows", async () => (await classes.count()) === 2);
+  await shot(page, "table");
+});
+
+test("the snippets run as they stand", async () => {
+  const anonymous = await open(`${cluster.http("press")}/#models`);
+  for (const [model, expected] of [["add", /sum.*2\.0/s], ["text-labels", /labels.*score/s], ["reranker", /relevance_score/], ["table-classes", /good|worn/]]) {
+    await go(anonymous, `models/${model}`);
+    const article = anonymous.getByRole("article", { name: model });
+    for (const [language, program] of [["curl", "sh"], ["Python", "python3"]]) {
+      await article.getByRole("button", { name: language }).click();
+      const text = await article.getByLabel(language, { exact: true }).innerText();
+      const answer = execFileSync(program, ["-c", text], { encoding: "utf8" });
+      assert.match(answer, expected, `${model}, ${language}: ${answer}`);
+    }
+  }
+  await anonymous.context().close();
+});
+
 test("a picture dropped on a model gets its boxes and a verdict, and labels stay text", async () => {
   await go(page, "models/marks");
-  const drop = page.locator(".drop");
+  const drop = page.getByRole("article", { name: "marks" }).locator(".drop");
   await drop.waitFor();
   // A plate with three marks, drawn here.
   const file = await page.evaluateHandle(async () => {
@@ -154,17 +237,6 @@ test("texts are compared", async () => {
   await page.getByRole("button", { name: "Compare" }).click();
   await until("a table", async () => (await page.locator(".likeness td").count()) === 6);
   await shot(page, "likeness");
-});
-
-test("the snippets run as they stand", async () => {
-  const anonymous = await open(`${cluster.http("press")}/#models/add`);
-  for (const [language, program] of [["curl", "sh"], ["Python", "python3"]]) {
-    await anonymous.getByRole("button", { name: language }).click();
-    const text = await anonymous.getByLabel(language, { exact: true }).innerText();
-    const answer = execFileSync(program, ["-c", text], { encoding: "utf8" });
-    assert.match(answer, /sum.*2\.0/s, `${language}: ${answer}`);
-  }
-  await anonymous.context().close();
 });
 
 test("without a key the page looks, and changes and shows nothing of others", async () => {
