@@ -9,7 +9,10 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering},
 };
 
+use bytes::Bytes;
 use futures_util::FutureExt;
+use lineside_gateway_api::{openai::EmbeddingsRequest, predict::PredictRequest, rerank::RerankRequest};
+use lineside_gateway_core::{inference::TaskRoute, route::RerankApi};
 use lineside_gateway_rpc::{
     jsonrpc::{Call, Document, Outcome},
     methods::{
@@ -67,6 +70,14 @@ fn dispatched(call: &Call<'_>) -> Outcome {
     match row.method {
         Method::Infer => drop(json::inference(call.params)?),
         Method::GenerateText => drop(generation::text(call.params)?.2.prompt()?),
+        Method::Task(route) => {
+            let json = Bytes::from(call.params.map(|params| params.get().to_owned()).unwrap_or_default());
+            match route {
+                TaskRoute::Predict => drop(PredictRequest::parse(&json)?),
+                TaskRoute::Embed => drop(EmbeddingsRequest::parse(&json)?),
+                TaskRoute::Rerank => drop(RerankRequest::parse(&json, RerankApi::CohereV2)?),
+            }
+        }
         Method::ModelsGet => drop(params.read::<ModelParams>()?),
         Method::ModelsLoad | Method::ModelsUnload => drop(params.read::<ChangeParams>()?),
         Method::ModelsStatistics => drop(params.read::<StatisticsParams>()?),

@@ -7,7 +7,7 @@ use std::{
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
 use hyper::body::{Body as _, Incoming};
-use lineside_gateway_api::{infer, ollama, openai, predict, rest};
+use lineside_gateway_api::{infer, ollama, openai, predict, rerank, rest};
 use lineside_gateway_core::{
     auth::{Caller, Cost, Origin, Permission},
     body::{self, InBody, OutBody},
@@ -24,7 +24,7 @@ use lineside_gateway_core::{
     request_context::{RequestContext, RequestState},
     request_log::RequestOutcome,
     response::HttpResponse,
-    route::{Endpoint, NO_ROUTE, Operation, Route},
+    route::{Endpoint, NO_ROUTE, Operation, RerankApi, Route},
     trace::RequestSpan,
 };
 use lineside_gateway_grpc as grpc;
@@ -55,6 +55,8 @@ struct Exchange<'a> {
     explains: bool,
     /// Whether refusals have the form that OpenAI's clients read.
     as_openai: bool,
+    /// Whether they have the field that TEI's clients read.
+    as_tei: bool,
     /// Whether a connection carries one request at a time: HTTP/2 has no header to close it by.
     in_turn: bool,
     finished: bool,
@@ -152,6 +154,7 @@ impl<'a> Exchange<'a> {
             span: None,
             explains: explain::is_asked(&head.headers, &head.uri),
             as_openai: openai::is_ours(head.uri.path()),
+            as_tei: false,
             in_turn: head.version < Version::HTTP_2,
             finished: false,
         }
@@ -173,6 +176,7 @@ impl<'a> Exchange<'a> {
         let operation = route.operation;
         self.route = operation.label;
         self.works = operation.works;
+        self.as_tei = operation.endpoint == Endpoint::Rerank(RerankApi::Tei);
         if operation.works {
             if let Some(model) = route.model() {
                 self.state.model = OnceLock::from(shown_name(model));
@@ -293,6 +297,10 @@ impl<'a> Exchange<'a> {
             let body = openai::error_body(&rejection);
             return rejection.with_body(body);
         }
+        if self.as_tei {
+            let body = rerank::tei_error_body(&rejection, request_id);
+            return rejection.with_body(body);
+        }
         rejection.into_response(request_id)
     }
 
@@ -318,7 +326,7 @@ async fn handle(
         Endpoint::ModelReady => rest::model_ready(&ctx, target),
         Endpoint::ModelConfig => rest::model_config(&ctx, target).await,
         Endpoint::Statistics => rest::statistics(&ctx, names_model.then_some(target)).await,
-        Endpoint::Predict => predict::answer(&mut ctx, target).await,
+        Endpoint::Predict => Box::pin(predict::answer(&mut ctx, target)).await,
         Endpoint::Generate => infer::generate(&mut ctx, target, false).await,
         Endpoint::GenerateStream => infer::generate(&mut ctx, target, true).await,
         Endpoint::RepositoryIndex => rest::repository_index(&mut ctx).await,
@@ -329,7 +337,8 @@ async fn handle(
         Endpoint::SharedMemory(action) => rest::shared_memory(&mut ctx, action).await,
         Endpoint::OpenAiModels => openai::models(&ctx),
         Endpoint::OpenAiModel => openai::model(&ctx, &target.model),
-        Endpoint::Embeddings => openai::embeddings(&mut ctx).await,
+        Endpoint::Embeddings => Box::pin(openai::embeddings(&mut ctx)).await,
+        Endpoint::Rerank(api) => Box::pin(rerank::answer(&mut ctx, api)).await,
         Endpoint::ChatCompletions => openai::chat(&mut ctx).await,
         Endpoint::Completions => openai::complete(&mut ctx).await,
         Endpoint::Ollama(action) => Box::pin(ollama::answer(&mut ctx, action)).await,

@@ -9,8 +9,8 @@ from harness import Member, copy_models
 class BrokerMember(Member):
     """A member with these `[[brokers]]`."""
 
-    def __init__(self, home, brokers, name="press"):
-        super().__init__(home, name, models=copy_models(home / "models", ["add", "color"]))
+    def __init__(self, home, brokers, name="press", models=("add", "color")):
+        super().__init__(home, name, models=copy_models(home / "models", models))
         config = home / "lineside.toml"
         config.write_text("\n".join(["[node]", "sessions = 2", *map(table, brokers)]))
         self.arguments += ["--config", config]

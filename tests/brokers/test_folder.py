@@ -35,7 +35,7 @@ def test_each_file_has_its_result_beside_it_once(folders, press):
     os.mkfifo(sums / "pipe.json")
     with open(os.fsencode(sums) + b"/\xff\n.json", "w") as odd:
         odd.write(add(40, 2))
-    (sums / "report.pdf").write_bytes(b"%PDF-1.7\n")
+    (sums / "report.pdf").write_bytes(b"%PDF-1.7\n\0")
     # One whose result can have no place holds up no other.
     (sums / f"stuck.json{RESULT}").mkdir()
     (sums / "stuck.json").write_text(add(3, 3))
@@ -94,6 +94,29 @@ def test_files_that_are_done_move(folders, press):
     (pictures / "part.bmp").write_bytes(picture(0, 0, 255))
     press.wait_until(lambda: len(list((pictures / "done").glob(f"part.*.bmp{RESULT}"))) == 1)
     assert done.read_bytes() == picture(255, 0, 0)
+
+
+def test_texts_and_tables_go_to_the_task_of_their_model(tmp_path):
+    ranking = json.dumps({"query": "heat", "documents": ["a scratch", "the bearing is hot"]})
+    files = [
+        ("table-classes", "shift.csv", "\ufefftemperature;pressure\r\n71,5;2,1\r\n20;1\r\n", "rows", 2),
+        ("table-classes", "part.json", '{"temperature": 71.5, "pressure": 2.1}', "rows", 1),
+        ("text-labels", "notes.json", '["the bearing is hot", "a scratch"]', "results", 2),
+        ("reranker", "search.json", ranking, "results", 2),
+        ("embed", "note.txt", "the bearing is hot\n", "data", 1),
+        ("embed", "notes.json", '{"input": ["the bearing is hot", "a scratch"]}', "data", 2),
+    ]
+    # They are there before their models are loaded.
+    for model, name, text, _, _ in files:
+        (tmp_path / model).mkdir(exist_ok=True)
+        (tmp_path / model / name).write_bytes(text.encode())
+    models = sorted({model for model, *_ in files})
+    brokers = [{"name": name, "kind": "folder", "url": str(tmp_path / name), "model": name} for name in models]
+    with BrokerMember(tmp_path, brokers, models=models) as press:
+        for model, name, _, field, count in files:
+            result = tmp_path / model / f"{name}{RESULT}"
+            press.wait_until(result.exists)
+            assert len(json.loads(result.read_text()).get(field, [])) == count, result.read_text()
 
 
 def test_several_members_divide_one_folder_and_take_over_from_a_dead_one(tmp_path):

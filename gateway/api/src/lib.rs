@@ -3,7 +3,8 @@
 //! | API | modules |
 //! |---|---|
 //! | Open Inference Protocol | `infer`, `generate_fields`, `rest`, and the pure codec `oip` |
-//! | images | `predict` |
+//! | images, texts and tables | `predict` |
+//! | Cohere, Jina and TEI | `rerank` |
 //! | OpenAI | `openai` |
 //! | Ollama | `ollama` |
 //!
@@ -17,5 +18,6 @@ pub mod oip;
 pub mod ollama;
 pub mod openai;
 pub mod predict;
+pub mod rerank;
 pub mod rest;
 mod schema_refs;

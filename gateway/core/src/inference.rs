@@ -32,7 +32,7 @@ use crate::{
 pub(crate) use conversation::Conversations;
 pub use generation::{FinishedGeneration, Generation, GenerationRequest, Generations, LanguageModel};
 pub use options::{GenerationOptions, Prompt, Stops};
-pub use task::{TaskInput, TaskResponse};
+pub use task::{TaskBody, TaskInput, TaskModel, TaskResponse, TaskRoute};
 
 /// The parts of a request that its transport supplies: headers, metadata, or the head of a frame.
 #[derive(Clone, Debug)]
@@ -159,6 +159,11 @@ impl<'a> Inference<'a> {
     /// Binds the service to a request whose caller is authenticated.
     pub const fn new(gateway: &'a Arc<Gateway>, caller: &'a Caller, envelope: Envelope) -> Self {
         Self { gateway, caller, envelope, state: None }
+    }
+
+    /// The gateway's limits and metrics, which outlive this request.
+    pub fn shared(&self) -> &'a Arc<Shared> {
+        &self.gateway.shared
     }
 
     pub(crate) fn over_http(self, state: &'a mut RequestState) -> Self {

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use lineside_wire::{Fault, FaultCode, ModelInfo, ModelParams, ModelState, ModelVersion};
+use lineside_wire::{Fault, FaultCode, ModelInfo, ModelParams, ModelState, ModelVersion, Task, TaskInfo};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
+    auth::Caller,
     cluster::Cluster,
-    errors::{unknown_model, unknown_version},
+    errors::{invalid, unknown_model, unknown_version},
 };
 
 /// The version that a client means: the one it names, else the latest that is ready, else the latest.
@@ -33,6 +34,70 @@ pub fn find<'a>(models: &'a [ModelInfo], name: &str, version: Option<&str>) -> R
 /// before they send one would else wait for each other's.
 pub fn takes_requests(model: &ModelInfo) -> bool {
     model.state == ModelState::Ready || model.engine.as_ref().is_some_and(|engine| engine.on_demand)
+}
+
+/// What a model's [`Task::Predict`] takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PredictKind {
+    Image,
+    /// Texts, for labels or named entities.
+    Text,
+    /// A query and documents.
+    Rerank,
+    /// JSON records or CSV.
+    Table,
+}
+
+impl PredictKind {
+    /// Returns the model's kind, or `None` if it lists no such task.
+    pub fn of(model: &ModelInfo) -> Option<Self> {
+        let mut tasks = model.engine.iter().flat_map(|engine| &engine.tasks);
+        let listed = tasks.find_map(|task| match task.section.as_str() {
+            TaskInfo::CLASSIFY => Some(Self::Text),
+            TaskInfo::RERANK => Some(Self::Rerank),
+            TaskInfo::TABLE => Some(Self::Table),
+            _ => None,
+        });
+        model.tasks.contains(&Task::Predict).then(|| listed.unwrap_or(Self::Image))
+    }
+
+    /// Its section in `model.toml`.
+    pub const fn section(self) -> &'static str {
+        match self {
+            Self::Image => TaskInfo::PREDICT,
+            Self::Text => TaskInfo::CLASSIFY,
+            Self::Rerank => TaskInfo::RERANK,
+            Self::Table => TaskInfo::TABLE,
+        }
+    }
+}
+
+/// Whether the model may have tasks that it does not list: a node finds them when it loads the model.
+pub fn has_unknown_tasks(model: &ModelInfo) -> bool {
+    model.state != ModelState::Ready && model.tasks.is_empty()
+}
+
+/// Returns the name of the only reranker in the caller's scope, for a request that names no model.
+///
+/// # Errors
+/// There is none, or there are several.
+pub fn only_reranker<'a>(models: &'a [ModelInfo], caller: &Caller) -> Result<&'a str, Fault> {
+    let rerankers = models.iter().filter(|model| PredictKind::of(model) == Some(PredictKind::Rerank));
+    let mut names: Vec<_> =
+        rerankers.map(|model| model.name.as_str()).filter(|name| caller.sees_model(name)).collect();
+    names.dedup();
+    match names[..] {
+        [only] => Ok(only),
+        [] => {
+            let text = "the request names no model, and no reranker is loaded: add one with `lineside models push`, \
+                        or name one that loads on demand with ?model=NAME or the field `model`";
+            Err(Fault::new(FaultCode::ModelNotFound, text))
+        }
+        _ => Err(invalid(format!(
+            "there are several rerankers: name one of {} with ?model=NAME or the field `model`",
+            names.join(", ")
+        ))),
+    }
 }
 
 /// The fault of a model that cannot serve now, with the reason.

@@ -30,6 +30,7 @@ pub enum Endpoint {
     Generate,
     GenerateStream,
     Embeddings,
+    Rerank(RerankApi),
     ChatCompletions,
     Completions,
     OpenAiModels,
@@ -61,6 +62,16 @@ pub enum Endpoint {
     Docs,
     /// The page for people, and its files.
     Page,
+}
+
+/// The format of a rerank request and its response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RerankApi {
+    /// Cohere's first version, and Jina's.
+    CohereV1,
+    CohereV2,
+    /// Hugging Face's Text Embeddings Inference.
+    Tei,
 }
 
 /// What is asked of regions of shared memory.

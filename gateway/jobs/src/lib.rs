@@ -10,6 +10,7 @@
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 
+mod auto_route;
 mod batch_results;
 mod batches;
 mod brokers;

@@ -17,13 +17,14 @@ use hyper::body::Body as _;
 use lineside_gateway_core::{
     auth::{Caller, Who},
     body::OutBody,
+    errors::Rejection,
     gateway::Gateway,
     headers,
 };
 use lineside_jobs::{Answer, Job, Outcome, Owner, Request, Runner, Work};
 use tokio::{sync::watch, time::Instant};
 
-use crate::{Jobs, now, webhook};
+use crate::{Jobs, auto_route, now, webhook};
 
 /// How long a job has started before the balancer shows its call for certain.
 const SHOWN_AFTER: Duration = Duration::from_millis(20);
@@ -90,6 +91,7 @@ pub async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) {
             }
         }
     };
+    let takes_text = |model: &str| auto_route::takes_text(&gateway.cluster.models(), model);
     let copied = async { jobs.keeper.wait().await.run().await };
     tokio::select! {
         () = webhook::tell(&gateway.shared, &jobs) => {}
@@ -97,7 +99,7 @@ pub async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) {
         () = out_of_time => tracing::warn!("jobs were still running after drain_within: they run again after \
                                             the next start"),
         () = revocations => {}
-        () = jobs.brokers.run(&jobs.store, &gateway.leaving) => {}
+        () = jobs.brokers.run(&jobs.store, &takes_text, &gateway.leaving) => {}
         () = copied => {}
     }
     if let Some(keeper) = jobs.keeper.get() {
@@ -186,7 +188,7 @@ impl Work for JobRuns {
         let gateway = Arc::clone(&self.gateway);
         let jobs = Arc::clone(&self.jobs);
         let router = Arc::clone(&self.router);
-        let owner = job.owner;
+        let (owner, model, version) = (job.owner, job.model.clone(), job.version.clone());
         Box::pin(async move {
             let _run = run;
             let who = match owner {
@@ -201,7 +203,15 @@ impl Work for JobRuns {
             };
             let (caller, timeout) = (Caller::internal(who), jobs.config.load().run_max);
             let answered = async {
-                stored(router(JobRun { caller, timeout, request: http_request(request)? }).await).await
+                let response =
+                    match auto_route::resolve(&*gateway.cluster, &model, version.as_deref(), request).await {
+                        Ok(request) => {
+                            router(JobRun { caller, timeout, request: http_request(request)? }).await
+                        }
+                        Err(fault) => Rejection::from(fault)
+                            .into_response(headers::new_request_id().to_str().unwrap_or_default()),
+                    };
+                stored(response).await
             };
             match answered.await {
                 Ok(answer) => outcome(answer),

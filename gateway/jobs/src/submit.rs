@@ -5,6 +5,8 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header};
+use lineside_brokers::AUTO_ROUTE;
+use lineside_gateway_api::rerank;
 use lineside_gateway_core::{
     auth::{Caller, Permission},
     encoding,
@@ -13,7 +15,7 @@ use lineside_gateway_core::{
     headers, models,
     request_context::RequestContext,
     response::HttpResponse,
-    route::{Operation, Route, Target},
+    route::{Endpoint, Operation, Route, Target},
     shared::Shared,
     worker_pool,
 };
@@ -26,6 +28,7 @@ use tokio::time::Instant;
 
 use crate::{
     JobService, Jobs, Storing,
+    auto_route::model_path,
     document::{self, Prediction},
     files, now,
     options::{self, APPLIED, JobHeaders, KEY_BYTES_MAX, Preference},
@@ -44,6 +47,7 @@ const COPIES_RETRY: Duration = Duration::from_secs(5);
 /// A request that its client wants to be done later.
 pub struct AsyncRequest {
     jobs: Arc<Jobs>,
+    endpoint: Endpoint,
     wait: Duration,
 }
 
@@ -55,7 +59,11 @@ pub fn later(
 ) -> Option<AsyncRequest> {
     let preference = Preference::of(&ctx.head.headers);
     let jobs = jobs.filter(|_| preference.is_async && operation.runs_model())?;
-    Some(AsyncRequest { jobs: Arc::clone(jobs), wait: preference.wait.unwrap_or_default() })
+    Some(AsyncRequest {
+        jobs: Arc::clone(jobs),
+        endpoint: operation.endpoint,
+        wait: preference.wait.unwrap_or_default(),
+    })
 }
 
 impl AsyncRequest {
@@ -65,7 +73,7 @@ impl AsyncRequest {
         ctx: &mut RequestContext<'_>,
         target: Option<&Target<'_>>,
     ) -> Result<HttpResponse, Rejection> {
-        let Self { jobs, wait } = self;
+        let Self { jobs, endpoint, wait } = self;
         let headers = JobHeaders::of(&ctx.head.headers)?;
         let webhook = webhook(&jobs, headers.webhook, headers.webhook_events.as_deref())?;
         let _storing = begin(ctx.caller, &jobs, headers.idempotency_key.as_deref())?;
@@ -73,11 +81,8 @@ impl AsyncRequest {
         let json_length = headers::json_length(&ctx.head.headers, body.len())?;
         let json = body.slice(..json_length.unwrap_or(body.len()));
         let probe = worker_pool::run(json.len(), move || Probe::of(&json).owned()).await;
-        let (model, version) = match target {
-            Some(target) => (&*target.model, target.version.as_deref()),
-            None => (probe.model()?, None),
-        };
-        Scope::of(ctx.gateway, ctx.caller).model(model, version)?;
+        let scope = Scope::of(ctx.gateway, ctx.caller);
+        let (model, version) = scope.model_of(endpoint, target, ctx.head.uri.query(), &probe)?;
         let path = ctx.head.uri.path_and_query().map_or("/", |path| path.as_str());
         let request = Request {
             method: ctx.head.method.to_string(),
@@ -87,8 +92,8 @@ impl AsyncRequest {
         };
         let job = NewJob {
             owner: ctx.caller.owner(),
-            model: model.to_owned(),
-            version: version.map(ToOwned::to_owned),
+            model,
+            version,
             request,
             priority: probe.priority().or(headers.priority).unwrap_or_default(),
             scheduled_at: headers.scheduled_at,
@@ -140,6 +145,27 @@ pub(super) struct Scope {
 impl Scope {
     pub(super) fn of(gateway: &Gateway, caller: &Caller) -> Self {
         Self { shared: Arc::clone(&gateway.shared), caller: caller.clone(), models: gateway.cluster.models() }
+    }
+
+    /// The name and version of the model that a request runs, if the caller may run it.
+    fn model_of(
+        &self,
+        endpoint: Endpoint,
+        target: Option<&Target<'_>>,
+        query: Option<&str>,
+        probe: &Probe<'_>,
+    ) -> Result<(String, Option<String>), Rejection> {
+        let name = match (target, endpoint) {
+            (Some(target), _) => target.model.to_string(),
+            (None, Endpoint::Rerank(_)) if probe.model.is_none() => match rerank::model_in_query(query) {
+                Some(name) => name,
+                None => models::only_reranker(&self.models, &self.caller)?.to_owned(),
+            },
+            (None, _) => probe.model()?.to_owned(),
+        };
+        let version = target.and_then(|target| target.version.as_deref());
+        self.model(&name, version)?;
+        Ok((name, version.map(ToOwned::to_owned)))
     }
 
     /// The model, if the caller may run it. One that does not serve now is waited for.
@@ -260,7 +286,8 @@ pub struct Create {
     /// The same.
     #[serde(default)]
     version: Option<String>,
-    /// The inputs by their names, as generate takes them; `image` is a data URI.
+    /// The inputs by their names, as generate takes them; or what the model's task takes: `image` (a data URI), `text`,
+    /// `texts`, `query` and `documents`, or `rows`.
     #[serde(default)]
     #[schemars(with = "Option<serde_json::Map<String, Value>>")]
     input: Option<Box<RawValue>>,
@@ -330,21 +357,23 @@ impl Create {
             Some((name, version)) => (name, Some(version)),
             None => (named, None),
         };
-        let (call, media, body) = match image(scope.model(name, version)?, input, uploaded)? {
-            Some((media, image)) => ("predict", media, image),
-            None => ("generate", "application/json".to_owned(), Bytes::from(input.get().to_owned())),
-        };
-        let path = match version {
-            Some(version) => format!("/v2/models/{name}/versions/{version}/{call}"),
-            None => format!("/v2/models/{name}/{call}"),
+        let path = model_path(name, version);
+        let request = match image(scope.model(name, version)?, input, uploaded)? {
+            Some((media, image)) => post(format!("{path}/predict{}", image_query(input)?), &media, image),
+            None => {
+                let mut request =
+                    post(format!("{path}/generate"), "application/json", input.get().to_owned().into());
+                request.headers.push((AUTO_ROUTE.0.to_owned(), AUTO_ROUTE.1.to_owned()));
+                request
+            }
         };
         let version = version.map(ToOwned::to_owned);
-        Ok(JobSpec { model: name.to_owned(), version, request: post(path, media, body), priority: None })
+        Ok(JobSpec { model: name.to_owned(), version, request, priority: None })
     }
 }
 
-fn post(target: String, media: String, body: Bytes) -> Request {
-    let headers = vec![(header::CONTENT_TYPE.to_string(), media)];
+pub(super) fn post(target: String, media: &str, body: Bytes) -> Request {
+    let headers = vec![(header::CONTENT_TYPE.to_string(), media.to_owned())];
     Request { method: Method::POST.to_string(), target, headers, body }
 }
 
@@ -369,19 +398,11 @@ fn by_path(scope: &Scope, url: &str, body: Option<&RawValue>) -> Result<JobSpec,
     let body =
         body.ok_or_else(|| Rejection::bad_request("`body` is missing: the JSON that is sent to `url`"))?;
     let probe = Probe::of(body.get().as_bytes());
-    let (model, version) = match &route.target {
-        Some(target) => (&*target.model, target.version.as_deref()),
-        None => (probe.model()?, None),
-    };
-    scope.model(model, version)?;
+    let (model, version) =
+        scope.model_of(route.operation.endpoint, route.target.as_ref(), uri.query(), &probe)?;
     let target = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
-    let request = post(target, "application/json".to_owned(), Bytes::from(body.get().to_owned()));
-    Ok(JobSpec {
-        model: model.to_owned(),
-        version: version.map(ToOwned::to_owned),
-        request,
-        priority: probe.priority(),
-    })
+    let request = post(target, "application/json", Bytes::from(body.get().to_owned()));
+    Ok(JobSpec { model, version, request, priority: probe.priority() })
 }
 
 /// What is said of an image among the inputs.
@@ -392,6 +413,26 @@ fn said_image(input: &RawValue) -> Option<Cow<'_, str>> {
         image: Option<Cow<'a, str>>,
     }
     serde_json::from_str::<Input<'_>>(input.get()).ok()?.image
+}
+
+/// The parameters of `/predict` that stand beside an image among the inputs, as a query.
+fn image_query(input: &RawValue) -> Result<String, Rejection> {
+    #[derive(Deserialize)]
+    struct Input {
+        top_k: Option<u32>,
+        threshold: Option<f64>,
+        heatmap: Option<bool>,
+    }
+    let Input { top_k, threshold, heatmap } = serde_json::from_str(input.get()).map_err(|error| {
+        Rejection::bad_request(format!("input.top_k, input.threshold or input.heatmap is invalid: {error}"))
+    })?;
+    let pairs = [
+        top_k.map(|count| format!("top_k={count}")),
+        threshold.map(|score| format!("threshold={score}")),
+        heatmap.map(|is_wanted| format!("heatmap={is_wanted}")),
+    ];
+    let query = pairs.into_iter().flatten().collect::<Vec<_>>().join("&");
+    Ok(if query.is_empty() { query } else { format!("?{query}") })
 }
 
 /// The image that a request names as a file: Replicate's client hands in files before.

@@ -5,6 +5,7 @@
 pub mod generation;
 pub mod json;
 pub mod table;
+mod tasks;
 
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use lineside_gateway_core::{
     auth::{Caller, Permission},
     cluster::{Change, Cluster, Invitation, Order},
     errors::known_so_far,
+    inference::TaskRoute,
     models,
     recent::{KeptImage, Record},
     route::Route,
@@ -51,6 +53,8 @@ pub enum RpcCall {
     Infer,
     /// A text by a language model, likewise.
     Generate,
+    /// A prediction, embeddings or a ranking, likewise; for wires that speak JSON.
+    Task(TaskRoute),
     /// Goes on for as long as its wire stands.
     Watch,
     /// What the methods are, for wires that speak JSON.
@@ -206,6 +210,7 @@ pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -
         // Of an inference only its own reader knows the model, and asks for itself.
         Method::Infer => return Ok(RpcCall::Infer),
         Method::GenerateText => return Ok(RpcCall::Generate),
+        Method::Task(route) => return Ok(RpcCall::Task(route)),
         Method::Jobs(call) => {
             // First, so that a caller who may not is told that, whatever its params are.
             may(shared, caller, row, None)?;

@@ -214,7 +214,7 @@ impl Service for GatewayRpc {
             Ok((RpcCall::Ready(given), ..)) => Ok(*given),
             Ok((RpcCall::Infer, _, caller)) => return self.infer(call, caller),
             Ok((RpcCall::Generate, _, caller)) => return self.generate(call, caller),
-            Ok((RpcCall::Watch | RpcCall::Discover, row, _)) => Err(table::unserved(row)),
+            Ok((RpcCall::Watch | RpcCall::Discover | RpcCall::Task(_), row, _)) => Err(table::unserved(row)),
             Err(fault) => Err(fault),
         };
         finish(call, outcome);

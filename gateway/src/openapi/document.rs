@@ -14,7 +14,10 @@ const ABOUT: &str = "Lineside serves ONNX models on the machines beside a produc
 
 /// The groups of operations, with their words.
 pub(super) const TAGS: [(&str, &str); 8] = [
-    ("Inference", "Run a model: the Open Inference Protocol v2 with Triton's extensions, and image files."),
+    (
+        "Inference",
+        "Run a model: the Open Inference Protocol v2 with Triton's extensions; images, texts and tables; reranking.",
+    ),
     ("Jobs", "Asynchronous requests, in the format of Replicate's predictions."),
     ("Models", "Model lists, metadata and statistics."),
     ("Repository", "Load and unload models on every node that has them."),
@@ -202,6 +205,9 @@ fn parameters() -> Value {
             "Maximum wait, in milliseconds."),
         "TopK": parameter("query", "top_k", json!({"type": "integer", "minimum": 1, "maximum": 1000}), "Maximum number of labels or boxes."),
         "Threshold": parameter("query", "threshold", json!({"type": "number"}), "Omit results with a lower score."),
+        "Heatmap": parameter("query", "heatmap", json!({"type": "string", "enum": ["", "1", "0"]}),
+            "Add the heat map of an anomaly detector."),
+        "RerankModel": parameter("query", "model", text(), "The model, if the body names none; default: the only reranker."),
         "Verdict": parameter("query", "verdict", json!({"type": "string", "enum": ["", "1", "0"]}),
             "Return only the verdict, as text."),
         "Verbose": parameter("query", "verbose", json!({"type": "string", "enum": ["", "1", "0"]}),

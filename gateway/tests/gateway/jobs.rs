@@ -579,3 +579,29 @@ async fn where_no_jobs_are_taken_a_request_is_answered_at_once() {
     assert_eq!(caller.post("/v1/predictions", "{}").await.status, 501);
     assert_eq!(caller.get("/v1/predictions").await.json()["results"], json!([]));
 }
+
+#[tokio::test]
+async fn a_job_that_names_only_its_model_runs_the_models_task() {
+    let plant = Plant::open();
+    plant.gate.line.further.lock().unwrap().extend(crate::tasks::models());
+    let mut caller = plant.gate.caller().await;
+    let ranking = json!({"query": "heat", "documents": ["a", "b"]});
+    for (job, pointer, expected) in [
+        (json!({"model": "notes", "input": {"text": "a"}}), "/labels/0/label", json!("leak")),
+        (json!({"model": "wear", "input": {"rows": [[1, 2]]}}), "/rows/2/label", json!("worn")),
+        (json!({"model": "ranker", "input": ranking}), "/results/0/index", json!(1)),
+        (json!({"model": "texts", "input": {"text": "abc"}}), "/data/0/embedding/0", json!(3.0)),
+        (json!({"url": "/rerank", "body": ranking}), "/0/index", json!(1)),
+    ] {
+        let done =
+            caller.post_with("/v1/predictions", &[("Prefer", "wait=20")], job.to_string()).await.json();
+        assert_eq!(done["output"].pointer(pointer), Some(&expected), "{job}: {done}");
+    }
+    let taken = caller.post_with("/rerank?model=ranker", &[LATER], ranking.to_string()).await;
+    assert_eq!(until(&mut caller, &location(&taken), "succeeded").await["model"], "ranker");
+
+    let image =
+        json!({"model": "surface", "input": {"image": "data:image/jpeg;base64,/9j/4A==", "heatmap": true}});
+    caller.post_with("/v1/predictions", &[("Prefer", "wait=20")], image.to_string()).await;
+    assert!(plant.gate.line.last_call().0.params.parameters.contains_key("heatmap"));
+}

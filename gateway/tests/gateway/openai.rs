@@ -90,6 +90,8 @@ async fn a_wrong_request_is_told_what_is_wrong_in_the_form_of_that_api() {
         (r#"{"model":"texts","input":{"a":1}}"#, "input must be"),
         (r#"{"model":"texts","input":"a","encoding_format":"int8"}"#, "encoding_format"),
         (r#"{"model":"texts","input":"a","dimensions":0}"#, "dimensions"),
+        (r#"{"model":"texts","input":"a","prompt_name":"a","input_type":"b"}"#, "different prompts"),
+        (r#"{"model":"ranker","input":"a"}"#, "POST /v1/rerank"),
         (r#"{"model":"surface","input":"a"}"#, "[embed]"),
     ];
     for (body, problem) in wrong {
@@ -130,4 +132,20 @@ async fn each_text_is_charged_as_a_call() {
     assert_eq!(error(&reply, 429).0, "rate_limit_exceeded");
     assert!(reply.header("retry-after").is_some());
     assert!(gate.line.calls.lock().unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_prompt_is_named_in_any_of_the_usual_ways_and_an_empty_text_reaches_the_node() {
+    let gate = tasks::gate();
+    let mut caller = gate.caller().await;
+    for (field, value, prompt) in [
+        ("prompt_name", "title", "title"),
+        ("input_type", "search_query", "query"),
+        ("input_type", "passage", "document"),
+    ] {
+        let request = json!({"model": "texts", "input": ["a", ""], field: value});
+        assert_eq!(caller.post("/v1/embeddings", request.to_string()).await.json()["data"][1]["index"], 1);
+        let parameters = gate.line.last_call().0.params.parameters;
+        assert_eq!(parameters.get("prompt"), Some(&Parameter::Text(prompt.to_owned())));
+    }
 }

@@ -232,6 +232,9 @@ async fn every_route_answers_as_the_document_says() {
                 "application/octet-stream" if operation.path.ends_with("/infer") => {
                     ("echo", "Inference-Header-Content-Length: 0\r\n".to_owned(), vec![0; 8])
                 }
+                "application/json" | "text/plain" | "text/csv" if operation.path.ends_with("/predict") => {
+                    ("notes", format!("Content-Type: {media}\r\n"), body)
+                }
                 _ => (usual, format!("Content-Type: {media}\r\n"), body),
             };
             let reply = operation.ask(&mut gate.caller().await, model, &headers, &body).await;

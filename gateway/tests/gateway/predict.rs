@@ -130,11 +130,11 @@ async fn what_is_no_image_is_refused_with_what_to_send() {
 }
 
 #[tokio::test]
-async fn a_model_that_takes_no_images_says_what_its_settings_lack() {
+async fn a_model_that_takes_no_images_names_its_own_route() {
     let gate = tasks::gate();
     let mut caller = gate.caller().await;
     let words = caller.post("/v2/models/texts/predict", JPEG).await.error(400);
-    assert!(words.contains("[predict]") && words.contains("model.toml"), "{words}");
+    assert!(words.contains("[predict]") && words.contains("POST /v1/embeddings"), "{words}");
     assert!(
         caller
             .post("/v2/models/weld/predict", JPEG)

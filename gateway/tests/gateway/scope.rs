@@ -27,6 +27,7 @@ use crate::{
     language::talk,
     line::Line,
     socket::{Socket, Words},
+    tasks,
 };
 
 /// Part of the name of every model outside the key's scope.
@@ -138,7 +139,15 @@ impl TestGateway {
         let camera =
             |name| ModelInfo { tasks: vec![Task::Predict], ..testing::model(name, ModelState::Ready) };
         let language = |name: &str| ModelInfo { name: name.parse().unwrap(), ..talk() };
-        let models = vec![camera(FOREIGN), language("covert-talk"), camera(OWN[0]), language(OWN[1])];
+        let reranker = |name| tasks::with_section(name, "rerank");
+        let models = vec![
+            camera(FOREIGN),
+            reranker("covert-rank-1"),
+            reranker("covert-rank-2"),
+            language("covert-talk"),
+            camera(OWN[0]),
+            language(OWN[1]),
+        ];
         let cluster = Arc::new(NamingCluster(Line { further: Mutex::new(models), ..Line::default() }));
         let shared = Shared::new(GatewayConfig { recent: 10, ..config() });
         let services = Services::new(Arc::clone(&shared));
@@ -213,6 +222,7 @@ fn body(route: &str, model: Option<&str>) -> Vec<u8> {
         }
         "POST /v1/completions" | "POST /api/generate" | "POST /api/embeddings" => json!({"prompt": "?"}),
         "POST /v1/embeddings" | "POST /api/embed" => json!({"input": "?"}),
+        "POST /v1/rerank" | "POST /v2/rerank" | "POST /rerank" => json!({"query": "?", "documents": ["?"]}),
         "POST /v1/predictions" | "POST /v1/models/{owner}/{model}/predictions" => json!({"input": {}}),
         "POST /api/show" => json!({}),
         other => {

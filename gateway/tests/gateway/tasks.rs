@@ -1,13 +1,14 @@
-//! What the made-up nodes do with images and texts.
+//! What the made-up nodes do with images, texts and tables.
 
 use std::sync::atomic::Ordering;
 
 use lineside_client::InferCall;
 use lineside_gateway::GatewayConfig;
 use lineside_wire::{
-    Datatype, Fault, FaultCode, ModelInfo, ModelState, Parameter, Task, Tensor, bytes_elements, bytes_tensor,
-    testing,
+    Datatype, EngineInfo, Fault, FaultCode, ModelInfo, ModelState, Parameter, Task, TaskInfo, Tensor,
+    bytes_elements, bytes_tensor, testing,
 };
+use serde_json::{Value, json};
 
 use crate::gate::{Gate, config};
 
@@ -23,16 +24,47 @@ pub(crate) fn gate_with(config: GatewayConfig) -> Gate {
 }
 
 /// `surface` judges images, `depth` only labels them; `texts` makes vectors, `wild` ones with NaN; `dumb` answers with
-/// something else.
+/// something else. `notes` labels texts, `ranker` reranks, `wear` judges the rows of a table.
 pub(crate) fn models() -> Vec<ModelInfo> {
     let model = |name: &str, tasks| ModelInfo { tasks, ..testing::model(name, ModelState::Ready) };
     vec![
         model("depth", vec![Task::Predict]),
         model("dumb", vec![Task::Predict, Task::Embed]),
+        with_section("notes", TaskInfo::CLASSIFY),
+        with_section("ranker", TaskInfo::RERANK),
         model("surface", vec![Task::Predict]),
         model("texts", vec![Task::Embed]),
+        with_section("wear", TaskInfo::TABLE),
         model("wild", vec![Task::Embed]),
     ]
+}
+
+/// A model that predicts from what this section takes.
+pub(crate) fn with_section(name: &str, section: &str) -> ModelInfo {
+    let task = TaskInfo { section: section.to_owned(), ..TaskInfo::default() };
+    let engine = Some(Box::new(EngineInfo { tasks: vec![task], ..EngineInfo::default() }));
+    ModelInfo { tasks: vec![Task::Predict], engine, ..testing::model(name, ModelState::Ready) }
+}
+
+/// The prediction for a document. A reranker puts the last document first.
+fn of_document(model: &str, document: &[u8]) -> Value {
+    let request: Value = serde_json::from_slice(document).unwrap_or_default();
+    let row =
+        |label: &str, verdict: &str| json!({"label": label, "index": 0, "score": 0.75, "verdict": verdict});
+    let text =
+        |verdict: &str| json!({"labels": [{"label": "leak", "index": 1, "score": 0.75}], "verdict": verdict});
+    match request["documents"].as_array() {
+        Some(documents) => {
+            let results =
+                (0..documents.len()).rev().map(|index| json!({"index": index, "score": 0.25 * index as f64}));
+            json!({"results": results.collect::<Vec<_>>(), "tokens": 12})
+        }
+        None if model == "wear" => {
+            json!({"rows": [row("good", "OK"), row("good", "OK"), row("worn", "NOK")], "verdict": "NOK"})
+        }
+        None if request["texts"].is_array() => json!({"results": [text("OK"), text("NOK")]}),
+        None => text("NOK"),
+    }
 }
 
 /// Outputs for a call of a task.
@@ -43,6 +75,10 @@ pub(crate) fn outputs(task: Task, call: &InferCall, inputs: &[Tensor]) -> Result
     let elements = bytes_elements(&input.bytes, input.shape.elements()).unwrap();
     match (task, call.params.model.as_str()) {
         (_, "dumb") => Ok(vec![]),
+        (Task::Predict, model) if input.name == Task::DOCUMENT => {
+            let bytes = bytes_tensor([of_document(model, elements[0]).to_string().as_bytes()]).unwrap();
+            Ok(vec![Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![1], bytes.into()).unwrap()])
+        }
         (Task::Predict, model) => {
             assert_eq!((input.name.as_str(), elements.len()), (Task::IMAGE, 1));
             let verdict = if model == "surface" { r#", "verdict": "NOK""# } else { "" };

@@ -52,7 +52,13 @@ impl Brokers {
     }
 
     /// Carries messages and answers until it is dropped, which loses none. From `leaving` on, no further message is taken.
-    pub async fn run(&self, store: &Arc<dyn JobStore>, leaving: &CancellationToken) {
+    /// `takes_text` says whether the model of this name may take plain text or a table.
+    pub async fn run(
+        &self,
+        store: &Arc<dyn JobStore>,
+        takes_text: &(dyn Fn(&str) -> bool + Sync),
+        leaving: &CancellationToken,
+    ) {
         let owner = Owner::Certificate(self.member.id);
         #[cfg(feature = "mqtt")]
         let edge_nodes = crate::mqtt::sparkplug::EdgeNodes::of(self.all.iter().map(|(config, _)| config));
@@ -63,6 +69,7 @@ impl Brokers {
             store,
             owner,
             bytes_max,
+            takes_text,
             leaving,
             #[cfg(feature = "mqtt")]
             results: edge_nodes.results(config),

@@ -54,4 +54,5 @@ mod standing;
 
 pub use config::{BrokerConfig, Finished, Kind};
 pub use keeper::{Brokers, Member};
+pub use request::AUTO_ROUTE;
 pub use standing::BrokerStatus;

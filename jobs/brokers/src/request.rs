@@ -5,9 +5,12 @@
 //! | a picture (JPEG, PNG, BMP, TIFF) | `POST /v2/models/MODEL/predict` |
 //! | a JSON object with `inputs` | `POST /v2/models/MODEL/infer`, the Open Inference Protocol |
 //! | any other JSON object | `POST /v2/models/MODEL/generate`, each input by its name |
+//! | any other text, such as CSV | `POST /v2/models/MODEL/predict` |
+//!
+//! The last two carry [`AUTO_ROUTE`].
 
 use bytes::Bytes;
-use lineside_disk::text;
+use lineside_disk::text::{self, NotText};
 use lineside_jobs::Request;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
@@ -15,8 +18,12 @@ use serde_json::{Value, json};
 /// Longest MQTT message with QoS 0: those come without a limit to their number.
 pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 64 << 10;
 
-/// What a picture begins with.
-const PICTURES: [&[u8]; 5] = [b"\xff\xd8\xff", b"\x89PNG", b"BM", b"II*\0", b"MM\0*"];
+/// The header of a job whose route depends on its model's task. The gateway chooses the route when the job runs: a message
+/// can arrive before its model is loaded.
+pub const AUTO_ROUTE: (&str, &str) = ("x-lineside-route", "auto");
+
+/// What a JPEG, PNG or TIFF file begins with.
+const PICTURES: [&[u8]; 4] = [b"\xff\xd8\xff", b"\x89PNG", b"II*\0", b"MM\0*"];
 
 /// What a message holds.
 #[derive(Debug)]
@@ -87,8 +94,13 @@ struct Document {
     parameters: Option<Value>,
 }
 
-/// The request that a message stands for.
-pub(crate) fn read(model: &str, content: Content, bytes_max: usize) -> Result<Asked, Unfit> {
+/// The request that a message stands for. `takes_text` says whether the model may take plain text or a table.
+pub(crate) fn read(
+    model: &str,
+    content: Content,
+    bytes_max: usize,
+    takes_text: bool,
+) -> Result<Asked, Unfit> {
     let body = match content {
         Content::TooLong { bytes, max } => return Err(Unfit::TooLong { bytes, max }),
         Content::Whole(body) if body.len() > bytes_max => {
@@ -99,34 +111,51 @@ pub(crate) fn read(model: &str, content: Content, bytes_max: usize) -> Result<As
     if body.is_empty() {
         return Err(Unfit::Empty);
     }
-    let post = |call: &str, headers, body| Request {
+    let post = |call: &str, headers: &[(&str, &str)], body| Request {
         method: "POST".to_owned(),
         target: format!("/v2/models/{model}/{call}"),
-        headers,
+        headers: headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
         body,
     };
-    if PICTURES.iter().any(|beginning| body.starts_with(beginning)) {
-        return Ok(Asked { request: post("predict", Vec::new(), body), priority: 0, id: None });
+    let predict =
+        |headers: &[_], body| Asked { request: post("predict", headers, body), priority: 0, id: None };
+    if is_picture(&body) {
+        return Ok(predict(&[], body));
     }
     // As people save files: with a mark, or as UTF-16.
     let body = match body.first() {
         Some(b'{') => body,
-        _ => text::read(body.into()).map_err(|error| Unfit::Unknown(format!("it {error}")))?.into(),
+        _ => match text::read(body.to_vec()) {
+            Ok(text) => text.into(),
+            // Spreadsheets save CSV in a code page: the node reads it, or names the cause.
+            Err(NotText::OtherEncoding { .. }) if takes_text => return Ok(predict(&[AUTO_ROUTE], body)),
+            Err(error) => return Err(Unfit::Unknown(format!("it {error}"))),
+        },
     };
     // A list would be read as the members of an object in their order.
     if !body.trim_ascii_start().starts_with(b"{") {
-        return Err(Unfit::Unknown("an object begins with {".to_owned()));
+        let unfit = || Unfit::Unknown("an object begins with {".to_owned());
+        return takes_text.then(|| predict(&[AUTO_ROUTE], body)).ok_or_else(unfit);
     }
     let document: Document =
         serde_json::from_slice(&body).map_err(|error| Unfit::Unknown(error.to_string()))?;
-    let call = if document.inputs.is_some() { "infer" } else { "generate" };
+    let json = ("content-type", "application/json");
+    let request = match document.inputs {
+        Some(_) => post("infer", &[json], body),
+        None => post("generate", &[json, AUTO_ROUTE], body),
+    };
     let priority = document.parameters.as_ref().and_then(|parameters| parameters["priority"].as_u64());
-    let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
     Ok(Asked {
-        request: post(call, headers, body),
+        request,
         priority: priority.and_then(|priority| priority.try_into().ok()).unwrap_or_default(),
         id: document.id.filter(|id| !id.is_null()).map(|id| id.to_string()),
     })
+}
+
+fn is_picture(body: &[u8]) -> bool {
+    // A text can begin with these letters too, but has no zero bytes, as the header's 32-bit fields do.
+    let is_bitmap = body.starts_with(b"BM") && body.iter().take(18).any(|byte| *byte == 0);
+    is_bitmap || PICTURES.iter().any(|beginning| body.starts_with(beginning))
 }
 
 #[cfg(test)]
@@ -134,14 +163,14 @@ mod tests {
     use super::*;
 
     fn asked(message: &'static [u8]) -> Result<Asked, Unfit> {
-        read("surface", Content::Whole(Bytes::from_static(message)), 100)
+        read("surface", Content::Whole(Bytes::from_static(message)), 100, false)
     }
 
     #[test]
     fn a_message_is_told_by_its_beginning() {
         for (message, target) in [
             (&b"\xff\xd8\xff\xe0 a jpeg"[..], "/v2/models/surface/predict"),
-            (b"BM a bitmap", "/v2/models/surface/predict"),
+            (b"BM\x36\x0c\0\0", "/v2/models/surface/predict"),
             (b" {\"inputs\": []}", "/v2/models/surface/infer"),
             (b"\xef\xbb\xbf{\"inputs\": []}", "/v2/models/surface/infer"),
             (b"\xff\xfe{\0}\0", "/v2/models/surface/generate"),
@@ -152,10 +181,27 @@ mod tests {
     }
 
     #[test]
+    fn texts_and_tables_become_jobs_for_a_model_that_may_take_them() {
+        let asked = |message| read("wear", Content::Whole(Bytes::from_static(message)), 100, true);
+        for (message, body) in [
+            (&b"BMI,age\r\n21,40"[..], &b"BMI,age\n21,40"[..]),
+            (b"[{\"a\": 1}]", b"[{\"a\": 1}]"),
+            (b"\xff\xfeh\0i\0", b"hi"),
+            (b"Temp \xb0C\n71", b"Temp \xb0C\n71"),
+        ] {
+            let request = asked(message).unwrap().request;
+            assert_eq!((request.target.as_str(), &request.body[..]), ("/v2/models/wear/predict", body));
+            assert_eq!(request.headers[0].0, AUTO_ROUTE.0);
+        }
+        // JSON that was cut off must not pass as plain text.
+        assert!(asked(b"{\"text\": \"the pu").is_err() && asked(b"PK\x03\x04\0\0").is_err());
+    }
+
+    #[test]
     fn what_a_document_says_of_itself_is_read() {
         let asked = asked(br#"{"id":"part-7","parameters":{"priority":2},"inputs":[]}"#).unwrap();
         assert_eq!((asked.id.as_deref(), asked.priority), (Some("\"part-7\""), 2));
-        let plain = read("add", Content::Whole(Bytes::from_static(b"{\"id\":null}")), 100).unwrap();
+        let plain = read("add", Content::Whole(Bytes::from_static(b"{\"id\":null}")), 100, false).unwrap();
         assert_eq!((plain.id, plain.priority), (None, 0));
     }
 
@@ -174,7 +220,7 @@ mod tests {
             assert!(String::from_utf8_lossy(&why.answer().1).contains("\"executed\":\"no\""));
         }
         assert_eq!(
-            read("add", Content::TooLong { bytes: 7, max: 5 }, 9),
+            read("add", Content::TooLong { bytes: 7, max: 5 }, 9, false),
             Err(Unfit::TooLong { bytes: 7, max: 5 })
         );
         let unconfirmed = Unfit::TooLong { bytes: 1 << 20, max: UNCONFIRMED_BYTES_MAX }.to_string();

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     BrokerConfig, Kind,
     hex::to_hex,
-    request::{self, Asked, Content},
+    request::{self, Asked, Content, Unfit},
     standing::Standing,
 };
 
@@ -167,11 +167,20 @@ pub(crate) struct Desk<'a> {
     /// Whose the jobs are.
     pub(crate) owner: Owner,
     pub(crate) bytes_max: usize,
+    /// Whether the model of this name may take plain text or a table.
+    pub(crate) takes_text: &'a (dyn Fn(&str) -> bool + Sync),
     /// Rings when no further message shall be taken.
     pub(crate) leaving: &'a CancellationToken,
     /// Where people see the results as well.
     #[cfg(feature = "mqtt")]
     pub(crate) results: Option<crate::mqtt::sparkplug::Results>,
+}
+
+impl Desk<'_> {
+    fn read(&self, content: Content) -> Result<Asked, Unfit> {
+        let model = &self.config.model;
+        request::read(model, content, self.bytes_max, (self.takes_text)(model))
+    }
 }
 
 /// Carries messages and answers until the connection is lost.
@@ -248,7 +257,7 @@ async fn one<L: Link>(
     desk: &Desk<'_>,
 ) -> Result<Done<L::Receipt>, Lost> {
     let Message { content, receipt, id, reply_to, expires_in } = message;
-    let (verdict, answer) = match request::read(&desk.config.model, content, desk.bytes_max) {
+    let (verdict, answer) = match desk.read(content) {
         Ok(asked) => {
             let job = store(new_job(asked, id, reply_to.clone(), expires_in, desk), desk).await;
             desk.standing.taken.fetch_add(1, Relaxed);
@@ -295,7 +304,7 @@ async fn tell_later<L: Link>(link: &L, to: &str, answer: &Answer, desk: &Desk<'_
 /// # Errors
 /// It is no request; the answer says why.
 pub(crate) async fn ask(body: Bytes, reply_to: String, desk: &Desk<'_>) -> Result<(), Answer> {
-    let asked = request::read(&desk.config.model, Content::Whole(body), desk.bytes_max).map_err(|unfit| {
+    let asked = desk.read(Content::Whole(body)).map_err(|unfit| {
         desk.standing.refused.fetch_add(1, Relaxed);
         let (status, body) = unfit.answer();
         Answer { job: None, status, body }

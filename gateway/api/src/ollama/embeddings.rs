@@ -58,7 +58,9 @@ pub(super) async fn embed(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, 
     let begun = Instant::now();
     let (body, room) = ctx.json().await?;
     let Request { model, input, dimensions, truncate } = read(&body)?;
-    let vectors = Vectors::of(ctx, room, named(&model), input, EmbedOptions { dimensions, truncate }).await?;
+    let input = body.slice_ref(input.get().as_bytes());
+    let options = EmbedOptions { dimensions, truncate, prompt: None };
+    let vectors = Vectors::of(ctx.inference()?, room, named(&model), input, options).await?;
     let (embeddings, tokens) = vectors.numbers()?;
     let total_duration = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
     let answer =
@@ -72,7 +74,8 @@ pub(super) async fn embed_one(ctx: &mut RequestContext<'_>) -> Result<HttpRespon
     if !prompt.get().starts_with('"') {
         return Err(invalid("prompt must be a string: /api/embed takes several").into());
     }
-    let vectors = Vectors::of(ctx, room, named(&model), prompt, EmbedOptions::default()).await?;
+    let input = body.slice_ref(prompt.get().as_bytes());
+    let vectors = Vectors::of(ctx.inference()?, room, named(&model), input, EmbedOptions::default()).await?;
     let embedding = vectors.numbers()?.0.pop().unwrap_or_default();
     vectors.answer(&Embedding { embedding })
 }

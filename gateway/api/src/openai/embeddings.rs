@@ -8,9 +8,10 @@ use lineside_gateway_core::{
     body::Reservation,
     encoding,
     errors::{Rejection, invalid},
-    inference::{TaskInput, TaskResponse},
+    inference::{Inference, InferenceError, TaskBody, TaskInput, TaskResponse, TaskRoute},
     request_context::RequestContext,
     response::HttpResponse,
+    worker_pool,
 };
 use lineside_wire::{Datatype, Fault, FaultCode, Parameter, Parameters, Task};
 use schemars::JsonSchema;
@@ -22,17 +23,31 @@ use super::input;
 /// Longest vector that a client can ask for: more than any model gives.
 const DIMENSIONS_MAX: u32 = 1 << 20;
 
+/// Longest name of a prompt. It travels in the head of a call, and real ones are a word or two.
+const PROMPT_NAME_BYTES_MAX: usize = 256;
+
 /// What is read of a request; the rest is passed over.
 #[derive(Deserialize)]
-struct Request<'a> {
-    #[serde(borrow)]
-    model: Cow<'a, str>,
+struct Fields<'a> {
+    model: String,
+    version: Option<String>,
     #[serde(borrow)]
     input: &'a RawValue,
     #[serde(default, borrow)]
     encoding_format: Option<Cow<'a, str>>,
-    #[serde(default)]
     dimensions: Option<u32>,
+    prompt_name: Option<String>,
+    input_type: Option<String>,
+}
+
+/// A decoded request, over HTTP or JSON-RPC.
+pub struct EmbeddingsRequest {
+    pub model: String,
+    version: Option<String>,
+    /// As JSON.
+    input: Bytes,
+    encoding: Encoding,
+    options: EmbedOptions,
 }
 
 /// How vectors are written.
@@ -47,17 +62,70 @@ enum Encoding {
 /// Answers a request for vectors.
 pub async fn embeddings(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     let (body, room) = ctx.json().await?;
-    let request: Request<'_> = serde_json::from_slice(&body).map_err(|error| {
-        encoding::or_encoding(&body, invalid(format!("the body is not an embeddings request: {error}")))
-    })?;
-    let encoding = encoding(request.encoding_format.as_deref())?;
-    let name = request.model.as_ref();
-    let options = EmbedOptions { dimensions: request.dimensions, truncate: None };
-    let vectors = Vectors::of(ctx, room, (name, None), request.input, options).await?;
-    match written(&vectors, name, encoding) {
-        Ok(json) => vectors.written(json),
-        Err(fault) => Err(vectors.done.refused(fault)),
+    let (request, room) = EmbeddingsRequest::decode(body, room).await?;
+    Ok(request.run(ctx.inference()?, room).await?.into_json_response())
+}
+
+impl EmbeddingsRequest {
+    /// Decodes a request, in the worker pool if it is large. `room` covers it.
+    ///
+    /// # Errors
+    /// It is invalid.
+    pub async fn decode(json: Bytes, room: Reservation) -> Result<(Self, Reservation), Fault> {
+        worker_pool::run(json.len(), move || Ok((Self::parse(&json)?, room))).await
     }
+
+    /// Decodes all but the input. Pure.
+    ///
+    /// # Errors
+    /// It is invalid.
+    pub fn parse(json: &Bytes) -> Result<Self, Fault> {
+        let fields: Fields<'_> = serde_json::from_slice(json).map_err(|error| {
+            encoding::or_encoding(json, invalid(format!("the body is not an embeddings request: {error}")))
+        })?;
+        let prompt = prompt(fields.prompt_name, fields.input_type.as_deref())?;
+        Ok(Self {
+            model: fields.model,
+            version: fields.version,
+            input: json.slice_ref(fields.input.get().as_bytes()),
+            encoding: encoding(fields.encoding_format.as_deref())?,
+            options: EmbedOptions { dimensions: fields.dimensions, truncate: None, prompt },
+        })
+    }
+
+    /// Runs it, and encodes the response.
+    ///
+    /// # Errors
+    /// The model or the input is invalid, or the call fails.
+    pub async fn run(self, inference: Inference<'_>, room: Reservation) -> Result<TaskBody, InferenceError> {
+        let Self { model, version, input, encoding, options } = self;
+        let Vectors { done, items } =
+            Vectors::of(inference, room, (&model, version.as_deref()), input, options).await?;
+        done.encode(0, move |done| written(done, items, &model, encoding)).await
+    }
+}
+
+/// The name of the model's prompt: `prompt_name` as in Sentence Transformers, or `input_type` as in Cohere's, Voyage's
+/// and NVIDIA's APIs.
+fn prompt(prompt_name: Option<String>, input_type: Option<&str>) -> Result<Option<String>, Fault> {
+    let of_type = input_type.map(|input_type| match input_type {
+        "search_query" => "query",
+        "passage" | "search_document" => "document",
+        // The node rejects a name for which the model has no prompt.
+        other => other,
+    });
+    let name = match (prompt_name, of_type) {
+        (Some(name), Some(of_type)) if name != of_type => {
+            return Err(invalid("prompt_name and input_type name different prompts: give only one of them"));
+        }
+        (name, of_type) => name.or_else(|| of_type.map(str::to_owned)),
+    };
+    if name.as_ref().is_some_and(|name| name.len() > PROMPT_NAME_BYTES_MAX) {
+        return Err(invalid(format!(
+            "prompt_name or input_type has more than {PROMPT_NAME_BYTES_MAX} bytes: give the prompt's name, not its text"
+        )));
+    }
+    Ok(name)
 }
 
 /// Vectors of texts, as a node has sent them.
@@ -67,51 +135,28 @@ pub(crate) struct Vectors {
 }
 
 impl Vectors {
-    /// Has a node turn texts or tokens, in any of OpenAI's forms, into vectors.
+    /// Has a node turn texts or tokens into vectors. `input` is JSON, in any of OpenAI's forms.
     pub(crate) async fn of(
-        ctx: &mut RequestContext<'_>,
+        inference: Inference<'_>,
         mut room: Reservation,
         (name, version): (&str, Option<&str>),
-        input: &RawValue,
+        input: Bytes,
         options: EmbedOptions,
-    ) -> Result<Self, Rejection> {
+    ) -> Result<Self, InferenceError> {
         let parameters = options.parameters()?;
-        let inference = ctx.inference()?;
-        let model = inference.task_model(name, version, Task::Embed)?;
-        room.grow(input.get().len().saturating_mul(input::GROWTH))?;
-        let input = input::read(input.get())?;
-        let items = input.items;
-        let input = TaskInput {
-            name: input.name,
-            elements: items,
-            pieces: vec![Bytes::from(input.bytes)],
-            parameters,
-        };
+        let model = inference.task_model(name, version, TaskRoute::Embed)?;
+        room.grow(input.len().saturating_mul(input::GROWTH))?;
+        let (input, room) =
+            worker_pool::run(input.len(), move || (input::read(&String::from_utf8_lossy(&input)), room))
+                .await;
+        let input::Input { name, items, bytes } = input?;
+        let input = TaskInput::many(name, items, bytes.into(), parameters);
         Ok(Self { done: inference.run_task(model, input, room).await?, items })
-    }
-
-    /// The bytes of each, and the tokens of all texts together.
-    fn rows(&self) -> Result<(ChunksExact<'_, u8>, u64), Fault> {
-        let done = &self.done;
-        let vectors = done.output(Task::EMBEDDING, Datatype::Fp32)?;
-        let counts = done.output(Task::TOKEN_COUNT, Datatype::Uint32)?;
-        let items = u64::from(self.items);
-        let &[rows, width] = vectors.shape.dims() else {
-            return Err(done.broken("its embedding is not a list of vectors"));
-        };
-        if rows != items || width == 0 || counts.shape.dims() != [items] {
-            return Err(done.broken("it does not have one vector and one count for each text"));
-        }
-        // As many bytes as a vector has, which the tensor was checked to hold.
-        let bytes_each = vectors.bytes.len() / usize::try_from(rows).unwrap_or(usize::MAX);
-        let tokens =
-            counts.bytes.as_chunks().0.iter().map(|bytes| u64::from(u32::from_le_bytes(*bytes))).sum();
-        Ok((vectors.bytes.chunks_exact(bytes_each), tokens))
     }
 
     /// All as numbers, and the tokens of all texts together.
     pub(crate) fn numbers(&self) -> Result<(Vec<Vec<f32>>, u64), Rejection> {
-        let read = self.rows().and_then(|(rows, tokens)| {
+        let read = rows(&self.done, self.items).and_then(|(rows, tokens)| {
             let vectors: Vec<Vec<f32>> = rows.map(|bytes| floats(bytes).collect()).collect();
             if vectors.iter().flatten().all(|value| value.is_finite()) {
                 Ok((vectors, tokens))
@@ -119,17 +164,31 @@ impl Vectors {
                 Err(invalid("a vector holds NaN or infinity, which JSON does not have"))
             }
         });
-        read.map_err(|fault| self.done.refused(fault))
+        Ok(read.map_err(|fault| self.done.failed(fault))?)
     }
 
     /// The answer with this document.
     pub(crate) fn answer(self, value: &impl Serialize) -> Result<HttpResponse, Rejection> {
-        self.written(serde_json::to_vec(value).expect("our own types are JSON"))
+        let json = serde_json::to_vec(value).expect("our own types are JSON");
+        Ok(self.done.with_body(json)?.into_json_response())
     }
+}
 
-    fn written(self, json: Vec<u8>) -> Result<HttpResponse, Rejection> {
-        Ok(HttpResponse { compress: true, ..self.done.answer("application/json", json)? })
+/// The bytes of each vector, and the tokens of all texts together.
+fn rows(done: &TaskResponse, items: u32) -> Result<(ChunksExact<'_, u8>, u64), Fault> {
+    let vectors = done.output(Task::EMBEDDING, Datatype::Fp32)?;
+    let counts = done.output(Task::TOKEN_COUNT, Datatype::Uint32)?;
+    let items = u64::from(items);
+    let &[rows, width] = vectors.shape.dims() else {
+        return Err(done.broken("its embedding is not a list of vectors"));
+    };
+    if rows != items || width == 0 || counts.shape.dims() != [items] {
+        return Err(done.broken("it does not have one vector and one count for each text"));
     }
+    // As many bytes as a vector has, which the tensor was checked to hold.
+    let bytes_each = vectors.bytes.len() / usize::try_from(rows).unwrap_or(usize::MAX);
+    let tokens = counts.bytes.as_chunks().0.iter().map(|bytes| u64::from(u32::from_le_bytes(*bytes))).sum();
+    Ok((vectors.bytes.chunks_exact(bytes_each), tokens))
 }
 
 fn encoding(format: Option<&str>) -> Result<Encoding, Fault> {
@@ -141,11 +200,13 @@ fn encoding(format: Option<&str>) -> Result<Encoding, Fault> {
 }
 
 /// What a request says beside its texts.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(crate) struct EmbedOptions {
     pub dimensions: Option<u32>,
     /// Whether a text that is too long for the model is cut, or refused.
     pub truncate: Option<bool>,
+    /// The name of the model's prompt that goes before each text.
+    pub prompt: Option<String>,
 }
 
 impl EmbedOptions {
@@ -159,6 +220,9 @@ impl EmbedOptions {
         }
         if let Some(truncate) = self.truncate {
             parameters.insert("truncate".to_owned(), Parameter::Bool(truncate));
+        }
+        if let Some(prompt) = self.prompt {
+            parameters.insert("prompt".to_owned(), Parameter::Text(prompt));
         }
         Ok(parameters)
     }
@@ -221,8 +285,8 @@ fn floats(bytes: &[u8]) -> impl Iterator<Item = f32> {
     bytes.as_chunks().0.iter().map(|bytes| f32::from_le_bytes(*bytes))
 }
 
-fn written(vectors: &Vectors, model: &str, encoding: Encoding) -> Result<Vec<u8>, Fault> {
-    let (rows, tokens) = vectors.rows()?;
+fn written(done: &TaskResponse, items: u32, model: &str, encoding: Encoding) -> Result<Vec<u8>, Fault> {
+    let (rows, tokens) = rows(done, items)?;
     if encoding == Encoding::Float && rows.clone().flat_map(floats).any(|value| !value.is_finite()) {
         let text = "a vector holds NaN or infinity, which JSON does not have: ask for encoding_format base64";
         return Err(invalid(text));

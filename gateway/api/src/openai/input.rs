@@ -49,9 +49,6 @@ fn parsed<T: DeserializeOwned>(json: &str) -> Result<T, Fault> {
 }
 
 fn texts(texts: &[String]) -> Result<Input, Fault> {
-    if texts.iter().any(String::is_empty) {
-        return Err(invalid("input has an empty text: it has no vector"));
-    }
     input(Task::TEXT, texts.iter().map(String::as_bytes))
 }
 
@@ -96,6 +93,11 @@ mod tests {
     }
 
     #[test]
+    fn an_empty_text_is_an_item_like_any_other() {
+        assert_eq!(read(r#"["a",""]"#).unwrap().bytes, b"\x01\0\0\0a\0\0\0\0");
+    }
+
+    #[test]
     fn what_has_no_vector_is_refused() {
         let wrong = [
             "null",
@@ -105,8 +107,6 @@ mod tests {
             "[ ]",
             "[[]]",
             "[[1],[]]",
-            "\"\"",
-            r#"["a",""]"#,
             r#"["a",1]"#,
             "[1,\"a\"]",
             "[-1]",

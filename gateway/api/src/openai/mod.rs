@@ -22,7 +22,7 @@ use serde::Serialize;
 
 pub use completions::{ChatCompletion, Completion, chat, complete};
 pub(crate) use embeddings::{EmbedOptions, Vectors};
-pub use embeddings::{Embeddings, embeddings};
+pub use embeddings::{Embeddings, EmbeddingsRequest, embeddings};
 pub use errors::{Body as ErrorBody, error_body, is_ours};
 pub use input::ITEMS_MAX;
 

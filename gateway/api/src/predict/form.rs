@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use memchr::memmem::Finder;
 
-/// Most parts of a form: an image and its parameters are three.
+/// Most parts of a form: a file and its parameters are four.
 const PARTS_MAX: usize = 16;
 
 /// Longest head of a part, in bytes: two headers, with a long file name.
@@ -20,6 +20,8 @@ pub struct Part {
     pub name: String,
     /// Whether it came with a file name.
     pub(crate) is_file: bool,
+    /// Its Content-Type; empty without one.
+    pub(crate) content_type: String,
     pub bytes: Bytes,
 }
 
@@ -71,11 +73,11 @@ pub fn parts(body: &Bytes, boundary: &str) -> Result<Vec<Part>, BrokenForm> {
         if parts.len() == PARTS_MAX {
             return Err(BrokenForm::TooManyParts);
         }
-        let (start, disposition) = head(body, on)?;
+        let (start, disposition, content_type) = head(body, on)?;
         // A part without a body may end where its head does.
         let (end, after) = next(body, start.saturating_sub(2).max(on), &finder).ok_or(BrokenForm::Unended)?;
         let (name, is_file) = disposition.ok_or(BrokenForm::NoName)?;
-        parts.push(Part { name, is_file, bytes: body.slice(start.min(end)..end) });
+        parts.push(Part { name, is_file, content_type, bytes: body.slice(start.min(end)..end) });
         line = after;
     }
     Ok(parts)
@@ -111,8 +113,9 @@ fn line(body: &[u8], at: usize) -> Option<Line> {
 /// A part's name, and whether it is a file.
 type Disposition = (String, bool);
 
-/// Reads the head that begins at `at`: where the part's bytes begin, and what it says.
-fn head(body: &[u8], at: usize) -> Result<(usize, Option<Disposition>), BrokenForm> {
+/// Reads the head that begins at `at`: where the part's bytes begin, its disposition and its Content-Type.
+fn head(body: &[u8], at: usize) -> Result<(usize, Option<Disposition>, String), BrokenForm> {
+    let mut content_type = String::new();
     let mut disposition = None;
     let mut start = at;
     loop {
@@ -124,12 +127,13 @@ fn head(body: &[u8], at: usize) -> Result<(usize, Option<Disposition>), BrokenFo
         let line = String::from_utf8_lossy(&window[..end]);
         start += end + 2;
         if line.is_empty() {
-            return Ok((start, disposition));
+            return Ok((start, disposition, content_type));
         }
-        if let Some((name, value)) = line.split_once(':')
-            && name.trim().eq_ignore_ascii_case("content-disposition")
-        {
-            disposition = named(value);
+        let (name, value) = line.split_once(':').unwrap_or_default();
+        match name.trim().to_ascii_lowercase().as_str() {
+            "content-disposition" => disposition = named(value),
+            "content-type" => value.trim().clone_into(&mut content_type),
+            _ => {}
         }
     }
 }
@@ -216,6 +220,7 @@ mod tests {
             0..60,
         );
         ("[a-z \"\\\\;=]{1,8}", any::<bool>(), bytes).prop_map(|(name, is_file, bytes)| Part {
+            content_type: String::new(),
             name,
             is_file,
             bytes: bytes.into(),
@@ -246,7 +251,12 @@ mod tests {
 
     #[test]
     fn parts_are_slices_of_the_body() {
-        let part = Part { name: "image".into(), is_file: true, bytes: Bytes::from_static(b"JPEG") };
+        let part = Part {
+            name: "image".into(),
+            is_file: true,
+            content_type: String::new(),
+            bytes: Bytes::from_static(b"JPEG"),
+        };
         let body = written(&[part], "b");
         let found = parts(&body, "b").unwrap();
         assert!(body.as_ptr_range().contains(&found[0].bytes.as_ptr()));
@@ -273,7 +283,12 @@ mod tests {
     fn what_comes_before_and_after_is_passed_over_and_what_is_missing_is_named() {
         let form = |text: &'static str| parts(&Bytes::from_static(text.as_bytes()), "b");
         let head = "\r\nContent-Disposition: form-data; name=n\r\n\r\n";
-        let part = Part { name: "n".into(), is_file: false, bytes: Bytes::from_static(b"1") };
+        let part = Part {
+            name: "n".into(),
+            is_file: false,
+            content_type: String::new(),
+            bytes: Bytes::from_static(b"1"),
+        };
         let whole = format!("preamble\r\n--b \t{head}1\r\n--b--\r\nepilogue\r\n--b{head}2\r\n--b--");
         assert_eq!(parts(&whole.into(), "b"), Ok(vec![part]));
         let empty = format!("--b{head}\r\n--b--");

@@ -4,19 +4,29 @@
 use bytes::Bytes;
 use http::StatusCode;
 use lineside_wire::{
-    Datatype, Fault, InferParams, ModelName, ModelVersion, NodeId, Parameters, PayloadBuilder, Task, Tensor,
-    TensorHeader, split_tensors,
+    Datatype, Fault, FaultCode, InferParams, ModelInfo, ModelName, ModelVersion, NodeId, Parameters,
+    PayloadBuilder, Task, Tensor, TensorHeader, split_tensors,
 };
 
 use super::{Inference, InferenceError, TensorRequest};
 use crate::{
     body::Reservation,
-    errors::{Rejection, broken_answer, invalid},
+    errors::{broken_answer, invalid},
     explain::Flight,
-    models,
+    models::{self, PredictKind},
     response::HttpResponse,
     shared::has_run,
+    worker_pool,
 };
+
+/// The task that a route needs of its model.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TaskRoute {
+    /// Any [`PredictKind`].
+    Predict,
+    Rerank,
+    Embed,
+}
 
 /// A model that was found for a task, and that the caller may use.
 pub struct TaskModel {
@@ -24,17 +34,48 @@ pub struct TaskModel {
     /// `None` unless the client named one: the gateway's list may be a moment old, so the node chooses.
     version: Option<ModelVersion>,
     task: Task,
+    /// What it predicts from. `None` also while it waits to be loaded on demand.
+    pub kind: Option<PredictKind>,
 }
 
 /// The one input of a task, of BYTES.
 pub struct TaskInput {
     /// The name of the input.
-    pub name: &'static str,
-    /// Its elements, each of which is charged as a call.
-    pub elements: u32,
+    name: &'static str,
+    elements: u32,
+    /// The texts or documents in it, each of which is charged as a call.
+    items: u32,
     /// Its bytes, each element led by its length.
-    pub pieces: Vec<Bytes>,
-    pub parameters: Parameters,
+    pieces: Vec<Bytes>,
+    parameters: Parameters,
+}
+
+impl TaskInput {
+    /// An input with one element per item. `tensor` has each element led by its length.
+    pub fn many(name: &'static str, items: u32, tensor: Bytes, parameters: Parameters) -> Self {
+        Self { name, elements: items, items, pieces: vec![tensor], parameters }
+    }
+
+    /// An input whose one element holds all items. The element is not copied.
+    ///
+    /// # Errors
+    /// It is too long for a tensor.
+    pub fn one(
+        name: &'static str,
+        items: u32,
+        element: Bytes,
+        parameters: Parameters,
+    ) -> Result<Self, Fault> {
+        let too_long = |_| Fault::new(FaultCode::LimitExceeded, format!("the {name} is longer than 4 GiB"));
+        let length = u32::try_from(element.len()).map_err(too_long)?.to_le_bytes();
+        Ok(Self {
+            name,
+            elements: 1,
+            items,
+            pieces: vec![Bytes::copy_from_slice(&length), element],
+            parameters,
+        })
+    }
 }
 
 /// The outputs of a task.
@@ -44,8 +85,15 @@ pub struct TaskResponse {
     outputs: Vec<Tensor>,
     room: Reservation,
     node: NodeId,
-    attempts: u8,
     flight: Flight,
+}
+
+/// The encoded response of a task, for any protocol.
+pub struct TaskBody {
+    pub bytes: Vec<u8>,
+    /// Covers the bytes until they are written.
+    pub room: Reservation,
+    pub flight: Flight,
 }
 
 impl Inference<'_> {
@@ -53,26 +101,38 @@ impl Inference<'_> {
     ///
     /// # Errors
     /// The caller may not use it, the cluster does not have it, it does another task, or it is not loaded.
-    pub fn task_model(&self, name: &str, version: Option<&str>, task: Task) -> Result<TaskModel, Fault> {
+    pub fn task_model(
+        &self,
+        name: &str,
+        version: Option<&str>,
+        route: TaskRoute,
+    ) -> Result<TaskModel, Fault> {
         self.authorize(Some(name))?;
         let models = self.gateway.cluster.models();
         let model = models::find(&models, name, version)?;
-        if model.tasks.contains(&task) {
-            return Ok(TaskModel { name: model.name.clone(), version: version.map(|_| model.version), task });
-        }
-        if !models::takes_requests(model) {
-            // Its tasks are not known before it is loaded.
+        let kind = PredictKind::of(model);
+        let (task, has_task) = match route {
+            TaskRoute::Predict => (Task::Predict, kind.is_some()),
+            TaskRoute::Rerank => (Task::Predict, kind == Some(PredictKind::Rerank)),
+            TaskRoute::Embed => (Task::Embed, model.tasks.contains(&Task::Embed)),
+        };
+        if !has_task && !models::takes_requests(model) {
             return Err(models::not_ready(model));
         }
-        let section = task.as_str();
-        let lacks = match task {
-            Task::Predict => "takes no images: its model.toml does not say how an image becomes its input",
-            Task::Embed => "takes no texts: its model.toml does not say how a text becomes its input",
-        };
-        Err(invalid(format!(
-            "the model {} version {} {lacks}; write a section [{section}] into model.toml in the model's folder",
-            model.name, model.version
-        )))
+        // Of a model that loads on demand, the node decides.
+        if !has_task && !models::has_unknown_tasks(model) {
+            return Err(missing_task(model, route));
+        }
+        Ok(TaskModel { name: model.name.clone(), version: version.map(|_| model.version), task, kind })
+    }
+
+    /// As [`models::only_reranker`].
+    ///
+    /// # Errors
+    /// The caller may run no model, or there is not exactly one reranker in its scope.
+    pub fn only_reranker(&self) -> Result<String, Fault> {
+        self.authorize(None)?;
+        models::only_reranker(&self.gateway.cluster.models(), self.caller).map(str::to_owned)
     }
 
     /// Runs a task. `room` covers the input, and is freed when the node has answered.
@@ -85,7 +145,7 @@ impl Inference<'_> {
         input: TaskInput,
         room: Reservation,
     ) -> Result<TaskResponse, InferenceError> {
-        self.charge(model.name.as_str(), input.elements)?;
+        self.charge(model.name.as_str(), input.items)?;
         let mut payload = PayloadBuilder::new();
         payload.push_pieces(input.pieces);
         let header = TensorHeader {
@@ -116,7 +176,7 @@ impl Inference<'_> {
             })?;
         let model = reply.result.model;
         let version = reply.result.version;
-        Ok(TaskResponse { model, version, outputs, room, node, attempts, flight })
+        Ok(TaskResponse { model, version, outputs, room, node, flight })
     }
 }
 
@@ -135,20 +195,86 @@ impl TaskResponse {
         broken_answer(self.node, problem)
     }
 
-    /// The refusal of an answer that a client cannot be given.
-    pub fn refused(&self, fault: Fault) -> Rejection {
-        Rejection::from(has_run(fault)).by_node(self.node, self.attempts)
+    /// The error for outputs that a client cannot be given.
+    pub fn failed(&self, fault: Fault) -> InferenceError {
+        InferenceError { call: Some((Some(self.node), self.flight.attempts)), ..has_run(fault).into() }
     }
 
-    /// The answer with this body, which is held as long as it is being written.
-    pub fn answer(mut self, content_type: &'static str, body: Vec<u8>) -> Result<HttpResponse, Rejection> {
-        if let Err(fault) = self.room.grow(body.len()) {
-            return Err(self.refused(fault));
-        }
-        let answer = HttpResponse::text(StatusCode::OK, content_type, body).holding(self.room);
-        let node = Some(self.node);
-        let attempts = Some(self.attempts);
-        let flight = Some(self.flight);
-        Ok(HttpResponse { node, attempts, flight, ..answer })
+    /// Encodes the response, in the worker pool if it is large. `echoed_bytes` come from the request, not the outputs.
+    ///
+    /// # Errors
+    /// `write` fails, or there is no room for what it wrote.
+    pub async fn encode(
+        self,
+        echoed_bytes: usize,
+        write: impl FnOnce(&Self) -> Result<Vec<u8>, Fault> + Send + 'static,
+    ) -> Result<TaskBody, InferenceError> {
+        let bytes = self.outputs.iter().map(|output| output.bytes.len()).sum::<usize>() + echoed_bytes;
+        worker_pool::run(bytes, move || {
+            let body = write(&self).map_err(|fault| self.failed(fault))?;
+            self.with_body(body)
+        })
+        .await
     }
+
+    /// The response with this body.
+    ///
+    /// # Errors
+    /// There is no room for it.
+    pub fn with_body(mut self, bytes: Vec<u8>) -> Result<TaskBody, InferenceError> {
+        self.room.grow(bytes.len()).map_err(|fault| self.failed(fault))?;
+        Ok(TaskBody { bytes, room: self.room, flight: self.flight })
+    }
+}
+
+impl TaskBody {
+    pub fn into_response(self, content_type: &'static str) -> HttpResponse {
+        let Self { bytes, room, flight } = self;
+        let response = HttpResponse::text(StatusCode::OK, content_type, bytes).holding(room);
+        HttpResponse { node: flight.node, attempts: Some(flight.attempts), flight: Some(flight), ..response }
+    }
+
+    /// The response as JSON, compressed for clients that accept it.
+    pub fn into_json_response(self) -> HttpResponse {
+        HttpResponse { compress: true, ..self.into_response("application/json") }
+    }
+}
+
+/// The fault for a loaded model that lacks the route's task: what the model does instead, or why it has no task.
+fn missing_task(model: &ModelInfo, route: TaskRoute) -> Fault {
+    let ModelInfo { name, version, .. } = model;
+    let sections = match route {
+        TaskRoute::Predict => "[predict], [classify], [rerank] or [table]",
+        TaskRoute::Rerank => "[rerank]",
+        TaskRoute::Embed => "[embed]",
+    };
+    let rejection = model.engine.as_ref().map(|engine| engine.task_rejection.clone());
+    let reasons: Vec<_> =
+        own_route(model).into_iter().chain(rejection.filter(|why| !why.is_empty())).collect();
+    let why = if reasons.is_empty() {
+        format!(
+            "write that section into model.toml in the model's folder, or send tensors to /v2/models/{name}/infer"
+        )
+    } else {
+        reasons.join("; ")
+    };
+    invalid(format!("the model {name} version {version} has no {sections} task: {why}"))
+}
+
+/// Says what a model does, and at which route.
+fn own_route(model: &ModelInfo) -> Option<String> {
+    let predict = |input: &str| format!("it takes {input} at POST /v2/models/{}/predict", model.name);
+    Some(match PredictKind::of(model) {
+        Some(PredictKind::Image) => predict("images"),
+        Some(PredictKind::Text) => predict("texts"),
+        Some(PredictKind::Table) => predict("JSON records or CSV"),
+        Some(PredictKind::Rerank) => "it reranks documents at POST /v1/rerank".to_owned(),
+        None if model.tasks.contains(&Task::Embed) => {
+            "it creates embeddings at POST /v1/embeddings".to_owned()
+        }
+        None => {
+            let path = if model.engine.as_ref()?.text?.chats { "chat/completions" } else { "completions" };
+            format!("it generates text at POST /v1/{path}")
+        }
+    })
 }

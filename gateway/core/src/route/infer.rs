@@ -1,6 +1,6 @@
 //! Operations that make a model run.
 
-use super::{BINARY, EVENTS, Endpoint, FORM, JSON, Operation, TEXT};
+use super::{BINARY, EVENTS, Endpoint, FORM, JSON, Operation, RerankApi, TEXT};
 use crate::{
     auth::Permission,
     route::{RPC, RPC_SOCKET},
@@ -35,16 +35,17 @@ pub(super) const OPERATIONS: &[Operation] = &[
         &["/v2/models/{model}/predict", "/v2/models/{model}/versions/{version}/predict"],
     )
     .says(
-        "Run a model on an image",
-        "The body is a JPEG, PNG, BMP or TIFF file, or a form that contains one. The model's model.toml \
-         defines preprocessing and postprocessing. With `?verdict` or `Accept: text/plain` the response is \
+        "Run a model on an image, a text or a table",
+        "The body is what the model takes, or a form that contains it: a JPEG, PNG, BMP or TIFF file; plain \
+         text or JSON for a text classifier; CSV or JSON records for a tabular model. The files beside the \
+         model define preprocessing and postprocessing. With `?verdict` or `Accept: text/plain` the response is \
          only the verdict, one word such as OK or NOK and a newline: `curl --data-binary @part.jpg \
          'http://HOST:8080/v2/models/MODEL/predict?verdict'`.",
     )
     .needs(Permission::Infer)
     .works()
-    .with(&["TopK", "Threshold", "Verdict"])
-    .takes(&[("image/jpeg", "Binary"), ("image/png", "Binary"), (BINARY, "Binary"), (FORM, "PredictForm")])
+    .with(&["TopK", "Threshold", "Heatmap", "Verdict"])
+    .takes(&[("image/jpeg", "Binary"), ("image/png", "Binary"), (BINARY, "Binary"), (JSON, "PredictDocument"), (TEXT, "PredictText"), ("text/csv", "PredictCsv"), (FORM, "PredictForm")])
     .gives(&[(JSON, "Prediction"), (TEXT, "VerdictWord")])
     .refuses(&[404]),
     Operation::post(
@@ -84,8 +85,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
     Operation::post(Endpoint::Embeddings, "embeddings", "OpenAI", "createEmbedding", &["/v1/embeddings"])
         .says(
             "Create embeddings",
-            "For models whose model.toml has an `[embed]` section. Unknown fields are ignored. Each item of \
-             `input` counts as one request for rate limits.",
+            "For text embedding models. Unknown fields are ignored. Each item of `input` \
+             counts as one request for rate limits.",
         )
         .needs(Permission::Infer)
         .checks_itself()
@@ -93,6 +94,22 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .takes(&[(JSON, "EmbeddingsRequest")])
         .gives(&[(JSON, "EmbeddingsResponse")])
         .refuses(&[404]),
+    rerank(RerankApi::CohereV1, "rerank", "rerank", &["/v1/rerank"])
+        .says("Rerank documents", "In the format of Cohere's v1 API and of Jina's. Each document counts as one request for rate limits.")
+        .takes(&[(JSON, "RerankRequest")])
+        .gives(&[(JSON, "RerankResponse")]),
+    rerank(RerankApi::CohereV2, "rerank_v2", "rerankV2", &["/v2/rerank"])
+        .says("Rerank documents (Cohere v2)", "The same as /v1/rerank, at the path of Cohere's v2 API.")
+        .takes(&[(JSON, "RerankRequest")])
+        .gives(&[(JSON, "RerankResponse")]),
+    rerank(RerankApi::Tei, "rerank_tei", "rerankTei", &["/rerank"])
+        .says(
+            "Rerank texts (TEI)",
+            "In the format of Hugging Face's Text Embeddings Inference. Errors also have its `error_type`. Each \
+             text counts as one request for rate limits.",
+        )
+        .takes(&[(JSON, "TeiRerankRequest")])
+        .gives(&[(JSON, "TeiRerankResponse")]),
     Operation::post(
         Endpoint::ChatCompletions,
         "chat_completions",
@@ -153,3 +170,17 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .also(&[(101, "The connection is upgraded to a WebSocket.")])
         .refuses(&[426, 503]),
 ];
+
+const fn rerank(
+    api: RerankApi,
+    label: &'static str,
+    id: &'static str,
+    paths: &'static [&'static str],
+) -> Operation {
+    Operation::post(Endpoint::Rerank(api), label, "Inference", id, paths)
+        .needs(Permission::Infer)
+        .checks_itself()
+        .works()
+        .with(&["RerankModel"])
+        .refuses(&[404])
+}

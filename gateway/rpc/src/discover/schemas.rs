@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 /// All of them, by the names that the table of methods uses.
 pub(super) fn all() -> Value {
     let mut all = values();
-    for more in [tensors(), texts(), models(), statistics(), cluster(), gateway()] {
+    for more in [tensors(), texts(), tasks(), models(), statistics(), cluster(), gateway()] {
         let (Value::Object(all), Value::Object(more)) = (&mut all, more) else {
             unreachable!("both are objects");
         };
@@ -32,6 +32,7 @@ fn values() -> Value {
         "Text": {"type": "string"},
         "Flag": {"type": "boolean"},
         "Count": {"type": "integer", "minimum": 0},
+        "Object": {"type": "object"},
         "Number": {"type": "number"},
         "Texts": {"anyOf": [schema("Text"), list("Text")]},
         "Milliseconds": {"type": "integer", "minimum": 1},
@@ -108,6 +109,26 @@ fn texts() -> Value {
     })
 }
 
+fn tasks() -> Value {
+    let as_over_http = |path: &str, required: &[&str]| {
+        let description = format!("As returned by POST {path}: see /openapi.json.");
+        json!({"type": "object", "required": required, "description": description})
+    };
+    json!({
+        "Document": {"type": ["string", "object", "array"]},
+        "Documents": list("Text"),
+        "Prediction": as_over_http("/v2/models/{model}/predict", &["model_name", "model_version"]),
+        "Embeddings": as_over_http("/v1/embeddings", &["data", "model", "usage"]),
+        "Ranking": as_over_http("/v2/rerank", &["results", "model", "usage"]),
+        "TaskInfo": object(&["section", "kind"], &json!({
+            "section": schema("Text"), "kind": schema("Text"), "settings": list("EffectiveSetting"),
+        })),
+        "EffectiveSetting": object(&["key", "value", "origin"], &json!({
+            "key": schema("Text"), "value": schema("Text"), "origin": schema("Text"),
+        })),
+    })
+}
+
 fn models() -> Value {
     json!({
         "ModelState": {"type": "string", "enum": ["LOADING", "READY", "UNLOADING", "UNAVAILABLE"]},
@@ -142,6 +163,7 @@ fn models() -> Value {
                 "cache_bytes_max": schema("Count"), "stateful": schema("Flag"), "text": schema("TextModel"),
                 "sequence_idle_us": schema("Count"), "on_demand": schema("Flag"), "warnings": list("Text"),
                 "isolation": schema("Isolation"), "rollout": schema("RolloutInfo"),
+                "tasks": list("TaskInfo"), "task_rejection": schema("Text"),
             }),
         ),
         "TextModel": object(&["context", "rows", "token_bytes", "chats", "keeps_schemas", "calls_tools"], &json!({

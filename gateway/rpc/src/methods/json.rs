@@ -130,7 +130,7 @@ impl<'a> RpcContext<'a> {
         }
     }
 
-    fn record(&self, logged: &mut LoggedRequest, flight: Flight) {
+    pub(super) fn record(&self, logged: &mut LoggedRequest, flight: Flight) {
         logged.flight = Some(flight);
         self.work.lock().unwrap_or_else(PoisonError::into_inner).push(flight);
     }
@@ -218,6 +218,11 @@ impl RpcContext<'_> {
             RpcCall::Generate => {
                 let mut logged = self.logged(call);
                 let outcome = self.generate(call, &mut logged).await;
+                return self.end_logged(logged, outcome);
+            }
+            RpcCall::Task(route) => {
+                let mut logged = self.logged(call);
+                let outcome = Box::pin(self.task(route, call, &mut logged)).await;
                 return self.end_logged(logged, outcome);
             }
             RpcCall::Discover => {
@@ -310,7 +315,7 @@ impl RpcContext<'_> {
         self.held_raw(RawValue::from_string(json).map_err(|error| broken(&error))?, room)
     }
 
-    fn held_raw(&self, json: Box<RawValue>, room: Reservation) -> Outcome {
+    pub(super) fn held_raw(&self, json: Box<RawValue>, room: Reservation) -> Outcome {
         self.spend(json.get().len())?;
         self.keep(room);
         Ok(json)

@@ -1,6 +1,6 @@
 //! The methods of the gateway, on every wire: one row each.
 
-use lineside_gateway_core::{auth::Permission, cluster::Order};
+use lineside_gateway_core::{auth::Permission, cluster::Order, inference::TaskRoute};
 use lineside_gateway_jobs::rpc::JobMethod;
 use lineside_wire::{Fault, FaultCode, gateway_method, method};
 
@@ -20,6 +20,8 @@ pub enum Wire {
 pub enum Method {
     Infer,
     GenerateText,
+    /// Over QUIC, `infer` names the task.
+    Task(TaskRoute),
     ModelsList,
     ModelsGet,
     ModelsLoad,
@@ -87,6 +89,10 @@ const fn optional(name: &'static str, schema: &'static str, summary: &'static st
 
 const MODEL: Param = needed("model", "ModelName", "The model's name.");
 
+const VERSION: Param = optional("version", "ModelVersion", "The version; default: the latest that is ready.");
+const TIMEOUT: Param = optional("timeout_ms", "Milliseconds", "The timeout, from the arrival of the call.");
+const TRACEPARENT: Param = optional("traceparent", "Text", "The caller's trace, as in W3C Trace Context.");
+
 /// The params of `models.load` and `models.unload`.
 const CHANGE: &[Param] = &[
     MODEL,
@@ -96,7 +102,7 @@ const CHANGE: &[Param] = &[
 
 const INFER: &[Param] = &[
     MODEL,
-    optional("version", "ModelVersion", "The version; default: the latest that is ready."),
+    VERSION,
     needed("inputs", "InputTensors", "The inputs, each with its data."),
     optional("outputs", "WantedOutputs", "The outputs to return, in this order; default: all."),
     optional(
@@ -105,8 +111,8 @@ const INFER: &[Param] = &[
         "priority, timeout (microseconds), sequence_id, affinity (as X-Lineside-Affinity) and others, for the node.",
     ),
     optional("id", "Text", "Returned in the result."),
-    optional("timeout_ms", "Milliseconds", "The timeout, from the arrival of the call."),
-    optional("traceparent", "Text", "The caller's trace, as in W3C Trace Context."),
+    TIMEOUT,
+    TRACEPARENT,
     optional(
         "stream",
         "Flag",
@@ -117,7 +123,7 @@ const INFER: &[Param] = &[
 
 const GENERATE: &[Param] = &[
     optional("model", "ModelName", "The model's name; optional if there is only one language model."),
-    optional("version", "ModelVersion", "The version; default: the latest that is ready."),
+    VERSION,
     optional("prompt", "Text", "The text to complete; alternative to messages."),
     optional("messages", "ChatMessages", "The conversation to respond to."),
     optional("tools", "ChatTools", "Tools that the model may call; needs messages."),
@@ -137,13 +143,66 @@ const GENERATE: &[Param] = &[
     optional("seed", "Count", "The same seed gives the same output."),
     optional("stop", "Texts", "Stop sequences; they are not included in the output."),
     optional("timeout_ms", "Milliseconds", "The timeout for the first token, and between tokens."),
-    optional("traceparent", "Text", "The caller's trace, as in W3C Trace Context."),
+    TRACEPARENT,
     optional(
         "stream",
         "Flag",
         "Over WebSocket: tokens are sent as numbered $/item notifications, then the response.",
     ),
 ];
+
+const PREDICT: &[Param] = &[
+    MODEL,
+    VERSION,
+    optional("image", "Text", "A JPEG, PNG, BMP or TIFF file, in base64 or as a data URI."),
+    optional("document", "Document", "Instead of image: a text or CSV as a string, or the JSON of /predict."),
+    optional("content_type", "Text", "The media type of a document that is a string, such as text/csv."),
+    optional("top_k", "Count", "Maximum number of labels or boxes."),
+    optional("threshold", "Number", "Omits results with a lower score."),
+    optional("heatmap", "Flag", "Adds the heat map of an anomaly detector."),
+    TIMEOUT,
+    TRACEPARENT,
+];
+
+const EMBED: &[Param] = &[
+    MODEL,
+    VERSION,
+    needed("input", "Texts", "A text, or several."),
+    optional(
+        "prompt_name",
+        "Text",
+        "The model's prompt that goes before each text, such as query or document.",
+    ),
+    optional("dimensions", "Count", "The number of dimensions of each embedding."),
+    optional("encoding_format", "Text", "float or base64; default: float."),
+    TIMEOUT,
+    TRACEPARENT,
+];
+
+const RERANK: &[Param] = &[
+    optional("model", "ModelName", "The model's name; optional if there is only one reranker."),
+    VERSION,
+    needed("query", "Text", "What the documents are compared with."),
+    needed("documents", "Documents", "The texts to sort."),
+    optional("top_n", "Count", "Maximum number of results; default: all."),
+    optional("max_tokens_per_doc", "Count", "Truncates each document to this many tokens."),
+    optional("return_documents", "Flag", "Repeats each document in its result."),
+    optional("raw_scores", "Flag", "Returns logits instead of scores from 0 to 1."),
+    optional("truncate", "Flag", "With false, a pair that is too long for the model is rejected."),
+    TIMEOUT,
+    TRACEPARENT,
+];
+
+/// A method whose model does the pre- and postprocessing.
+const fn of_task(
+    route: TaskRoute,
+    name: &'static str,
+    takes: &'static [Param],
+    gives: &'static str,
+    summary: &'static str,
+) -> Row {
+    Row { wires: JSON, ..row(Method::Task(route), name, Some(Permission::Infer), takes, gives, summary) }
+}
 
 const JOB: Param = needed("id", "Text", "The id of a job.");
 
@@ -166,9 +225,9 @@ const fn of_member(order: Order, permission: Permission, summary: &'static str) 
 
 const SUBMIT: &[Param] = &[
     optional("model", "Text", "The model, as NAME or NAME:VERSION."),
-    optional("input", "Parameters", "The inputs by name, as for generate."),
+    optional("input", "Object", "The inputs by name, as for generate, or the JSON of the model's task."),
     optional("url", "Text", "Instead of model and input: the request's path, such as /v2/models/add/infer."),
-    optional("body", "Parameters", "With url: the JSON body of the request."),
+    optional("body", "Object", "With url: the JSON body of the request."),
     optional("idempotency_key", "Text", "Submitting the same key again returns the same job."),
     optional("scheduled_at", "Text", "The earliest start time, for example 2026-12-24T06:00:00Z."),
     optional("cancel_after", "Text", "The job is cancelled after this duration, for example 6m."),
@@ -207,6 +266,21 @@ pub(crate) const TABLE: &[Row] = &[
         "GeneratedText",
         "Generates a chat response or a completion with a language model.",
     ),
+    of_task(
+        TaskRoute::Predict,
+        gateway_method::PREDICT,
+        PREDICT,
+        "Prediction",
+        "Runs a model on an image, a text or a table.",
+    ),
+    of_task(TaskRoute::Embed, gateway_method::EMBED, EMBED, "Embeddings", "Creates embeddings of texts."),
+    of_task(
+        TaskRoute::Rerank,
+        gateway_method::RERANK,
+        RERANK,
+        "Ranking",
+        "Sorts documents by their relevance to a query.",
+    ),
     row(
         Method::ModelsList,
         method::MODELS_LIST,
@@ -219,7 +293,7 @@ pub(crate) const TABLE: &[Row] = &[
         Method::ModelsGet,
         method::MODELS_GET,
         Some(Permission::Models),
-        &[MODEL, optional("version", "ModelVersion", "The version; default: the latest that is ready.")],
+        &[MODEL, VERSION],
         "ModelInfo",
         "Returns one model.",
     ),

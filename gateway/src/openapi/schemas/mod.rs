@@ -11,10 +11,11 @@ mod ollama;
 mod openai;
 mod predict;
 mod repository;
+mod rerank;
 mod statistics;
 mod texts;
 
-use lineside_gateway_api::{oip, ollama as ollama_api, openai as openai_api, rest};
+use lineside_gateway_api::{oip, ollama as ollama_api, openai as openai_api, rerank as rerank_api, rest};
 use lineside_gateway_core::{errors, health, shared_memory};
 use lineside_gateway_jobs as jobs;
 use schemars::{Schema, generate::SchemaSettings, transform::RecursiveTransform};
@@ -45,6 +46,8 @@ pub(super) fn schemas() -> Map<String, Value> {
     given.subschema_for::<openai_api::Embeddings<'_>>();
     given.subschema_for::<openai_api::ChatCompletion<'_>>();
     given.subschema_for::<openai_api::Completion<'_>>();
+    given.subschema_for::<rerank_api::CohereResponse<'_>>();
+    given.subschema_for::<rerank_api::TeiResponse<'_>>();
     given.subschema_for::<ollama_api::Part<'_>>();
     given.subschema_for::<ollama_api::Models>();
     given.subschema_for::<ollama_api::Show>();
@@ -71,6 +74,7 @@ pub(super) fn schemas() -> Map<String, Value> {
         openai::schemas(),
         predict::schemas(),
         repository::schemas(),
+        rerank::schemas(),
         statistics::schemas(),
         texts::schemas(),
     ];
@@ -133,4 +137,9 @@ fn text(about: &str) -> Value {
 /// A whole number that is not negative, with words about it.
 fn count(about: &str) -> Value {
     json!({"type": "integer", "minimum": 0, "description": about})
+}
+
+/// A boolean, with words about it.
+fn flag(about: &str) -> Value {
+    json!({"type": "boolean", "description": about})
 }

@@ -12,14 +12,15 @@ pub(super) fn schemas() -> Value {
         "required": ["model", "input"],
         "properties": {
             "model": text("The model's name."),
+            "version": text("The model's version; default: the latest that is served."),
             "input": {
                 "description": "A string, an array of strings, an array of tokens, or an array of token \
-                                arrays. None may be empty.",
+                                arrays. No array may be empty.",
                 "anyOf": [
-                    {"type": "string", "minLength": 1},
+                    {"type": "string"},
                     {
                         "type": "array",
-                        "items": {"type": "string", "minLength": 1},
+                        "items": {"type": "string"},
                         "minItems": 1,
                         "maxItems": ITEMS_MAX,
                     },
@@ -33,6 +34,8 @@ pub(super) fn schemas() -> Value {
                 "description": "base64 encodes the vector as little-endian 32-bit floats.",
             },
             "dimensions": {"type": "integer", "minimum": 1, "description": "The number of dimensions of each embedding."},
+            "prompt_name": text("The model's prompt that goes before each text, such as query or document."),
+            "input_type": text("The same; search_query means query, and passage or search_document mean document."),
             "user": text("Ignored."),
         },
         "examples": [{"model": "embed", "input": ["the left bearing is warm", "scratch on the lid"]}],

@@ -1,11 +1,10 @@
-//! Images in, labels out.
+//! Images, texts and tables in; labels, boxes and scores out.
 
 use serde_json::{Value, json};
 
-use super::{count, list_of, text};
+use super::{count, flag, list_of, text};
 
 pub(super) fn schemas() -> Value {
-    let score = json!({"type": "number", "description": "The confidence score."});
     json!({
         "PredictForm": {
             "type": "object",
@@ -14,40 +13,71 @@ pub(super) fn schemas() -> Value {
                 "image": {
                     "type": "string",
                     "contentMediaType": "image/jpeg",
-                    "description": "The image file. The part can also be named `file`, or anything if it is \
-                                    the only file.",
+                    "description": "The image, text or table. The part can also be named `file`, `document` or \
+                                    `text`, or anything if it is the only file.",
                 },
                 "top_k": {"type": "integer", "minimum": 1, "maximum": 1000},
                 "threshold": {"type": "number"},
+                "heatmap": {"type": "boolean"},
             },
         },
+        "PredictDocument": {
+            "type": ["object", "array"],
+            "description": "For a text classifier: `text` (and `text_pair`), or `texts`. For a tabular model: one \
+                            record, an array of records or of arrays, or `rows`. For a reranker: `query` and \
+                            `documents`.",
+            "examples": [{"text": "the left bearing is warm"}],
+        },
+        "PredictText": {"type": "string", "description": "One text in UTF-8.", "examples": ["the left bearing is warm"]},
+        "PredictCsv": {"type": "string", "description": "One row per line.", "examples": ["temperature,pressure\n71.5,2.1\n"]},
         "Prediction": prediction(),
         "Label": {
             "type": "object",
             "required": ["index", "score"],
-            "properties": {
-                "label": text("The class name, if the model has labels."),
-                "index": count("The class index."),
-                "score": score,
-            },
+            "properties": {"label": label(), "index": index(), "score": score()},
         },
-        "Box": {
+        "Box": detection(),
+        "Entity": {
             "type": "object",
-            "required": ["index", "score", "box"],
+            "required": ["label", "score", "text", "start", "end"],
             "properties": {
-                "label": text("The class name, if the model has labels."),
-                "index": count("The class index."),
-                "score": score,
-                "box": {
-                    "type": "array",
-                    "items": {"type": "number"},
-                    "minItems": 4,
-                    "maxItems": 4,
-                    "description": "Left, top, right, bottom, in pixels of the image as it was sent.",
-                },
+                "label": text("The entity's type."),
+                "score": score(),
+                "text": text("Its part of the text."),
+                "start": count("The offset of its first character."),
+                "end": count("The offset after its last character."),
             },
         },
-        "VerdictWord": {"type": "string", "description": "One word and a newline.", "examples": ["NOK\n"]},
+        "TextResult": {
+            "type": "object",
+            "description": "The result for one of `texts`; of a reranker, a document's `index` and `score`.",
+            "properties": {
+                "labels": list_of("Label"),
+                "entities": list_of("Entity"),
+                "truncated": flag("The text was too long, and only its start was read."),
+                "verdict": verdict(),
+                "index": count("The document's position in the request."),
+                "score": score(),
+            },
+        },
+        "Row": {
+            "type": "object",
+            "description": "A classifier gives `label`, `index`, `score` and `scores`; a regressor `value` or `values`.",
+            "properties": {
+                "label": label(),
+                "index": index(),
+                "score": score(),
+                "scores": {"type": "object", "additionalProperties": {"type": "number"}},
+                "value": {"type": "number"},
+                "values": numbers("One per target."),
+                "verdict": verdict(),
+            },
+        },
+        "VerdictWord": {
+            "type": "string",
+            "description": "One word and a newline; for `texts`, one line each.",
+            "examples": ["NOK\n"],
+        },
     })
 }
 
@@ -61,7 +91,31 @@ fn prediction() -> Value {
             "model_version": text("The version that ran."),
             "labels": list_of("Label"),
             "boxes": list_of("Box"),
-            "verdict": text("One word, for example OK or NOK."),
+            "anomaly": {
+                "type": "object",
+                "required": ["score", "threshold", "anomalous"],
+                "properties": {
+                    "score": {"type": "number"},
+                    "threshold": {"type": "number"},
+                    "anomalous": {"type": "boolean"},
+                },
+            },
+            "heatmap": {
+                "type": "object",
+                "required": ["width", "height", "png"],
+                "properties": {
+                    "width": count("In pixels of the heat map."),
+                    "height": count("In pixels of the heat map."),
+                    "png": text("An 8-bit gray PNG file in base64, in which 255 is a score of 1."),
+                },
+            },
+            "embedding": numbers("The image's embedding, not normalised."),
+            "entities": list_of("Entity"),
+            "results": list_of("TextResult"),
+            "rows": list_of("Row"),
+            "tokens": count("The tokens that a reranker read."),
+            "truncated": flag("The list of boxes was cut, or only the start of the text was read."),
+            "verdict": verdict(),
         },
         "examples": [{
             "model_name": "surface",
@@ -70,4 +124,58 @@ fn prediction() -> Value {
             "verdict": "NOK",
         }],
     })
+}
+
+fn detection() -> Value {
+    let points = json!({"type": "array", "items": numbers("x and y.")});
+    json!({
+        "type": "object",
+        "description": "All coordinates are in pixels of the image as it was sent.",
+        "required": ["index", "score", "box"],
+        "properties": {
+            "label": label(),
+            "index": index(),
+            "score": score(),
+            "box": {
+                "type": "array",
+                "items": {"type": "number"},
+                "minItems": 4,
+                "maxItems": 4,
+                "description": "Left, top, right, bottom.",
+            },
+            "polygons": {"type": "array", "items": points, "description": "The outlines of its mask, largest first."},
+            "keypoints": {"type": "array", "items": numbers("x, y, and a score if the model gives one.")},
+            "rotated": {
+                "type": "object",
+                "description": "The rotated box, of which `box` is the upright hull.",
+                "required": ["center", "size", "angle", "corners"],
+                "properties": {
+                    "center": numbers("x and y."),
+                    "size": numbers("Width and height."),
+                    "angle": {"type": "number", "description": "In radians."},
+                    "corners": points,
+                },
+            },
+        },
+    })
+}
+
+fn label() -> Value {
+    text("The class name, if the model has labels.")
+}
+
+fn index() -> Value {
+    count("The class index.")
+}
+
+fn score() -> Value {
+    json!({"type": "number", "description": "The confidence score."})
+}
+
+fn verdict() -> Value {
+    text("One word, for example OK or NOK.")
+}
+
+fn numbers(about: &str) -> Value {
+    json!({"type": "array", "items": {"type": "number"}, "description": about})
 }

@@ -83,6 +83,7 @@ impl Plant {
             store: &self.store,
             owner: Owner::Anybody,
             bytes_max: 1000,
+            takes_text: &|_| false,
             leaving: &self.leaving,
             #[cfg(feature = "mqtt")]
             results: None,

@@ -27,6 +27,7 @@ async fn requests_that_find_no_room_are_told_and_do_not_pile_up() {
         store: &store,
         owner,
         bytes_max: 1000,
+        takes_text: &|_| false,
         leaving: &leaving,
         results: None,
     };

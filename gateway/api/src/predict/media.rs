@@ -1,0 +1,131 @@
+//! Checks a body against what its model takes, so that the wrong file need not travel to a node to be rejected. Pure.
+
+use http::StatusCode;
+use lineside_gateway_core::{errors::Rejection, models::PredictKind};
+
+/// How a body goes to the node.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Media<'a> {
+    Image,
+    /// JSON, CSV or plain text. Without a content type, the node decides by the first bytes.
+    Document(Option<&'a str>),
+}
+
+/// Content types that say nothing. The last is what curl sends unless it is told another.
+const UNSPECIFIC: [&str; 3] = ["", "application/octet-stream", "application/x-www-form-urlencoded"];
+
+/// What browsers and libraries on Windows call a CSV file.
+const CSV_ALIASES: [&str; 2] = ["application/vnd.ms-excel", "application/csv"];
+
+/// The media type of a Content-Type, in lower case and without parameters.
+pub(super) fn essence(content_type: &str) -> String {
+    content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+}
+
+/// Checks a body for a model of this kind; `None` is a model that is not loaded yet.
+///
+/// # Errors
+/// 415: the model does not take it. 400: it is empty.
+pub(super) fn check<'a>(
+    kind: Option<PredictKind>,
+    content_type: &'a str,
+    body: &[u8],
+) -> Result<Media<'a>, Rejection> {
+    let media = essence(content_type);
+    let wanted = match kind {
+        Some(PredictKind::Image) => return check_image(&media, body),
+        None if media.starts_with("image/") || is_image(body) => return check_image(&media, body),
+        None => "an image, JSON, CSV or plain text",
+        Some(PredictKind::Text) => r#"plain text (text/plain), or JSON such as {"text": "…"}"#,
+        Some(PredictKind::Rerank) => r#"JSON such as {"query": "…", "documents": ["…"]}"#,
+        Some(PredictKind::Table) => r#"CSV (text/csv), or JSON records such as [{"temperature": 71.5}]"#,
+    };
+    let content_type = match media.as_str() {
+        _ if body.is_empty() => {
+            return Err(Rejection::bad_request(format!("the body is empty: send {wanted}")));
+        }
+        _ if is_image(body) => return Err(unsupported(format!("this model takes no images: send {wanted}"))),
+        media if UNSPECIFIC.contains(&media) || CSV_ALIASES.contains(&media) => None,
+        media if media.ends_with("+json") => Some("application/json"),
+        media if media == "application/json" || media.starts_with("text/") => Some(content_type),
+        _ => return Err(unsupported(format!("this model does not take this Content-Type: send {wanted}"))),
+    };
+    Ok(Media::Document(content_type))
+}
+
+fn check_image(media: &str, body: &[u8]) -> Result<Media<'static>, Rejection> {
+    if !UNSPECIFIC.contains(&media) && !media.starts_with("image/") {
+        return Err(unsupported(
+            "the Content-Type is not one of an image: send a JPEG, PNG, BMP or TIFF file as image/jpeg, image/png or \
+             application/octet-stream, or as the part `image` of multipart/form-data",
+        ));
+    }
+    if body.is_empty() {
+        let text = "there is no image: the body is empty; send the bytes of a JPEG, PNG, BMP or TIFF file";
+        return Err(Rejection::bad_request(text));
+    }
+    if !is_image(body) {
+        return Err(unsupported(
+            "the bytes do not begin like a JPEG, PNG, BMP or TIFF file: send the file as it is, for example \
+             `curl --data-binary @part.jpg`",
+        ));
+    }
+    Ok(Media::Image)
+}
+
+fn is_image(body: &[u8]) -> bool {
+    match body {
+        [0xff, 0xd8, 0xff, ..]
+        | [0x89, b'P', b'N', b'G', b'\r', b'\n', 0x1a, b'\n', ..]
+        | [b'I', b'I', b'*', 0, ..]
+        | [b'M', b'M', 0, b'*', ..] => true,
+        // A text can begin with these letters too, but has no zero bytes, as the header's 32-bit fields do.
+        [b'B', b'M', header @ ..] => header.iter().take(16).any(|byte| *byte == 0),
+        _ => false,
+    }
+}
+
+fn unsupported(text: impl Into<String>) -> Rejection {
+    Rejection::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_MEDIA_TYPE", text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const JPEG: &[u8] = b"\xff\xd8\xff\xe0";
+
+    fn checked<'a>(kind: Option<PredictKind>, content_type: &'a str, body: &[u8]) -> Result<Media<'a>, u16> {
+        check(kind, content_type, body).map_err(|rejection| rejection.status.as_u16())
+    }
+
+    #[test]
+    fn an_image_model_takes_an_image_unless_the_header_says_something_else() {
+        let kind = Some(PredictKind::Image);
+        for image in
+            ["image/jpeg", "IMAGE/PNG", "application/octet-stream", "application/x-www-form-urlencoded", ""]
+        {
+            assert_eq!(checked(kind, image, JPEG), Ok(Media::Image), "{image}");
+        }
+        for other in ["application/json", "text/plain", "multipart/mixed; boundary=x", "imagery"] {
+            assert_eq!(checked(kind, other, JPEG), Err(415), "{other}");
+        }
+    }
+
+    #[test]
+    fn a_document_keeps_a_content_type_that_says_something() {
+        let kind = Some(PredictKind::Table);
+        let csv = "text/csv; charset=utf-8";
+        assert_eq!(checked(kind, csv, b"a,b"), Ok(Media::Document(Some(csv))));
+        assert_eq!(checked(kind, "application/vnd.ms-excel", b"a,b"), Ok(Media::Document(None)));
+        assert_eq!(checked(kind, "application/pdf", b"%PDF"), Err(415));
+        assert_eq!(checked(kind, "", JPEG), Err(415));
+        assert_eq!(checked(kind, csv, b""), Err(400));
+    }
+
+    #[test]
+    fn the_first_bytes_decide_for_a_model_that_is_not_loaded() {
+        assert_eq!(checked(None, "", b"BM\x36\x0c\0\0"), Ok(Media::Image));
+        assert_eq!(checked(None, "", b"BMI,age\n21,40"), Ok(Media::Document(None)));
+    }
+}

@@ -1,0 +1,117 @@
+//! A prediction whose input and parameters are one JSON object, as JSON-RPC has them.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use bytes::Bytes;
+use lineside_gateway_core::{
+    body::Reservation,
+    errors::{Rejection, invalid},
+    inference::{Inference, InferenceError, TaskBody, TaskRoute},
+    models::PredictKind,
+    worker_pool,
+};
+use lineside_wire::{Fault, Parameters};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::{
+    parameter,
+    prediction::{Output, PredictCall},
+};
+
+#[derive(Deserialize)]
+struct Fields<'a> {
+    model: String,
+    version: Option<String>,
+    image: Option<String>,
+    #[serde(borrow)]
+    document: Option<&'a RawValue>,
+    content_type: Option<String>,
+    #[serde(borrow)]
+    top_k: Option<&'a RawValue>,
+    #[serde(borrow)]
+    threshold: Option<&'a RawValue>,
+    #[serde(borrow)]
+    heatmap: Option<&'a RawValue>,
+}
+
+/// The decoded params of `predict`.
+pub struct PredictRequest {
+    pub model: String,
+    version: Option<String>,
+    body: Bytes,
+    is_image: bool,
+    content_type: Option<String>,
+    parameters: Parameters,
+}
+
+impl PredictRequest {
+    /// Decodes the params, in the worker pool if they are large. `room` covers them, and then the request.
+    ///
+    /// # Errors
+    /// One of them is invalid, or there is no room.
+    pub async fn decode(json: Bytes, mut room: Reservation) -> Result<(Self, Reservation), Fault> {
+        // The string without its escapes, and the image in it.
+        room.grow(json.len().saturating_mul(2))?;
+        worker_pool::run(json.len(), move || Ok((Self::parse(&json)?, room))).await
+    }
+
+    /// Decodes the params. Pure.
+    ///
+    /// # Errors
+    /// One of them is invalid.
+    pub fn parse(json: &Bytes) -> Result<Self, Fault> {
+        let wrong = |error| invalid(format!("params: {error}"));
+        let fields: Fields<'_> = serde_json::from_slice(json).map_err(wrong)?;
+        let mut parameters = Parameters::new();
+        let given = [("top_k", fields.top_k), ("threshold", fields.threshold), ("heatmap", fields.heatmap)];
+        for (name, value) in given {
+            if let Some(value) = value.and_then(|value| parameter(name, value.get())) {
+                parameters.insert(name.to_owned(), value.map_err(|rejection| fault(&rejection))?);
+            }
+        }
+        let is_image = fields.image.is_some();
+        let (body, content_type) = match (fields.image, fields.document.map(RawValue::get)) {
+            (Some(image), None) => (decoded(&image)?, None),
+            (None, Some(text)) if text.starts_with('"') => {
+                (serde_json::from_str::<String>(text).map_err(wrong)?.into(), fields.content_type)
+            }
+            (None, Some(value)) => (json.slice_ref(value.as_bytes()), Some("application/json".to_owned())),
+            _ => return Err(invalid("params: give either image (base64) or document (a text, CSV or JSON)")),
+        };
+        Ok(Self { model: fields.model, version: fields.version, body, is_image, content_type, parameters })
+    }
+
+    /// Runs it, and encodes the response of `/predict`.
+    ///
+    /// # Errors
+    /// The model does not take the input, or the call fails.
+    pub async fn run(self, inference: Inference<'_>, room: Reservation) -> Result<TaskBody, InferenceError> {
+        let model = inference.task_model(&self.model, self.version.as_deref(), TaskRoute::Predict)?;
+        let implied = match model.kind {
+            Some(PredictKind::Image) if !self.is_image => {
+                return Err(
+                    invalid("params: this model takes images: give image (base64), not document").into()
+                );
+            }
+            // A string is the text itself, even if it looks like JSON.
+            Some(PredictKind::Text) => "text/plain",
+            _ => "",
+        };
+        let content_type = self.content_type.as_deref().unwrap_or(implied);
+        let call = PredictCall::new(model, content_type, self.body, self.parameters);
+        call.map_err(|rejection| fault(&rejection))?.run(inference, room, Output::default()).await
+    }
+}
+
+/// The bytes of an image in base64, with or without the start of a data URI.
+fn decoded(image: &str) -> Result<Bytes, Fault> {
+    let data = image.split_once(";base64,").map_or(image, |(_, data)| data);
+    BASE64
+        .decode(data)
+        .map(Bytes::from)
+        .map_err(|error| invalid(format!("params: image is not base64: {error}")))
+}
+
+fn fault(rejection: &Rejection) -> Fault {
+    invalid(format!("params: {}", rejection.message()))
+}

@@ -1,0 +1,157 @@
+//! Runs a prediction, for any protocol, and reads the node's document.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lineside_gateway_core::{
+    body::Reservation,
+    errors::{Rejection, invalid},
+    inference::{Inference, InferenceError, TaskBody, TaskInput, TaskModel, TaskResponse},
+    models::PredictKind,
+    recent::KeptImage,
+};
+use lineside_wire::{Datatype, Fault, ModelVersion, Parameter, Parameters, Task, bytes_elements};
+use serde::{Deserialize, Serialize};
+
+use super::media::{self, Media};
+
+/// A body that its model takes.
+pub(super) struct PredictCall {
+    model: TaskModel,
+    input: TaskInput,
+    /// The body, if it is an image.
+    image: Option<Bytes>,
+}
+
+/// What is done with the node's document.
+#[derive(Default)]
+pub(super) struct Output {
+    /// Whether the response is the verdict alone, as text.
+    pub(super) only_verdict: bool,
+    /// The request's id and path, if an image is to be kept among the recent ones.
+    pub(super) keep_as: Option<(String, String)>,
+}
+
+impl PredictCall {
+    /// # Errors
+    /// The model does not take this body.
+    pub(super) fn new(
+        model: TaskModel,
+        content_type: &str,
+        body: Bytes,
+        mut parameters: Parameters,
+    ) -> Result<Self, Rejection> {
+        let (name, image) = match media::check(model.kind, content_type, &body)? {
+            Media::Image => (Task::IMAGE, Some(body.clone())),
+            Media::Document(content_type) => {
+                let parameter =
+                    |media: &str| (Task::CONTENT_TYPE.to_owned(), Parameter::Text(media.to_owned()));
+                parameters.extend(content_type.map(parameter));
+                (Task::DOCUMENT, None)
+            }
+        };
+        Ok(Self { model, input: TaskInput::one(name, 1, body, parameters)?, image })
+    }
+
+    /// Runs it, and counts its verdicts. `room` covers the body.
+    pub(super) async fn run(
+        self,
+        inference: Inference<'_>,
+        room: Reservation,
+        Output { only_verdict, keep_as }: Output,
+    ) -> Result<TaskBody, InferenceError> {
+        let Self { model, input, image } = self;
+        let shared = Arc::clone(inference.shared());
+        let kept = keep_as.zip(image);
+        let kind = model.kind;
+        let done = inference.run_task(model, input, room).await?;
+        done.encode(0, move |done| {
+            let (document, verdicts) = document::<Verdicts>(done)?;
+            verdicts.counted().for_each(|word| shared.metrics.judged(&done.model, done.version, word));
+            if let Some(((id, path), image)) = kept {
+                let answer = String::from_utf8_lossy(document).into_owned();
+                shared.recent.keep(KeptImage { id, path, image, answer }, shared.config().recent as usize);
+            }
+            if only_verdict {
+                verdicts.lines().ok_or_else(|| no_verdict(done, kind))
+            } else {
+                Ok(whole(done, document))
+            }
+        })
+        .await
+    }
+}
+
+/// The node's document, which is known to be a JSON object, and what `T` reads of it.
+pub(crate) fn document<'a, T: Deserialize<'a>>(done: &'a TaskResponse) -> Result<(&'a [u8], T), Fault> {
+    let output = done.output(Task::PREDICTION, Datatype::Bytes)?;
+    let elements = bytes_elements(&output.bytes, output.shape.elements()).unwrap_or_default();
+    let [document] = elements[..] else {
+        return Err(done.broken("it is not one prediction"));
+    };
+    let document = document.trim_ascii();
+    let read = serde_json::from_slice(document).ok().filter(|_| document.starts_with(b"{"));
+    Ok((document, read.ok_or_else(|| done.broken("its prediction is not the JSON object of this task"))?))
+}
+
+/// What the gateway reads of a prediction.
+#[derive(Deserialize)]
+struct Verdicts {
+    verdict: Option<String>,
+    /// The rows of a table, or the texts of a batch.
+    #[serde(default, alias = "results")]
+    rows: Vec<RowVerdict>,
+}
+
+#[derive(Deserialize)]
+struct RowVerdict {
+    verdict: Option<String>,
+}
+
+impl Verdicts {
+    /// The verdicts for the metrics: each row is a part of its own.
+    fn counted(&self) -> impl Iterator<Item = &str> {
+        let mut rows = self.rows.iter().filter_map(|row| row.verdict.as_deref()).peekable();
+        let whole = self.verdict.as_deref().filter(|_| rows.peek().is_none());
+        rows.chain(whole)
+    }
+
+    /// The verdict of the request, or else one line per row. `None` unless every row has one.
+    fn lines(&self) -> Option<Vec<u8>> {
+        let line = |verdict: &Option<String>| verdict.as_ref().map(|word| format!("{word}\n"));
+        let lines = line(&self.verdict).or_else(|| self.rows.iter().map(|row| line(&row.verdict)).collect());
+        lines.filter(|lines| !lines.is_empty()).map(String::into_bytes)
+    }
+}
+
+fn no_verdict(done: &TaskResponse, kind: Option<PredictKind>) -> Fault {
+    let remedy = match kind {
+        Some(PredictKind::Rerank) => String::new(),
+        Some(kind) => format!("write a section [{}.verdict] into its model.toml, or ", kind.section()),
+        None => "define one in its model.toml, or ".to_owned(),
+    };
+    invalid(format!(
+        "the model {} version {} gives no verdict: {remedy}ask for JSON",
+        done.model, done.version
+    ))
+}
+
+/// The node's document with the model before it. Its numbers stay as the node wrote them.
+fn whole(done: &TaskResponse, document: &[u8]) -> Vec<u8> {
+    #[derive(Serialize)]
+    struct Front<'a> {
+        model_name: &'a str,
+        model_version: ModelVersion,
+    }
+
+    let front = Front { model_name: done.model.as_str(), model_version: done.version };
+    let mut json = serde_json::to_vec(&front).expect("names and numbers are JSON");
+    let members = document[1..].trim_ascii_start();
+    // In the place of the front's end.
+    json.pop();
+    if members != b"}" {
+        json.push(b',');
+    }
+    json.extend_from_slice(members);
+    json
+}

@@ -1,0 +1,85 @@
+//! `POST /v1/rerank`, `/v2/rerank` and `/rerank`: a query and documents in, the documents by relevance out.
+//!
+//! The formats of Cohere, Jina and Text Embeddings Inference (TEI) all become one prediction on the node.
+
+mod request;
+mod response;
+
+use bytes::Bytes;
+use lineside_gateway_core::{
+    auth::Permission,
+    body::Reservation,
+    errors::Rejection,
+    inference::{Inference, InferenceError, TaskBody, TaskInput, TaskRoute},
+    request_context::RequestContext,
+    response::HttpResponse,
+    route::RerankApi,
+    worker_pool,
+};
+use lineside_wire::{Fault, Parameter, Parameters, Task};
+use percent_encoding::percent_decode_str;
+
+use crate::predict;
+pub use request::{DOCUMENTS_MAX, RerankRequest};
+pub use response::{CohereResponse, TeiResponse, tei_error_body};
+
+/// Answers a request in the format of `api`.
+pub async fn answer(ctx: &mut RequestContext<'_>, api: RerankApi) -> Result<HttpResponse, Rejection> {
+    // Before the body is read, which says for which model.
+    ctx.may(Permission::Infer, None)?;
+    let (body, room) = ctx.json().await?;
+    let (mut request, room) = RerankRequest::decode(body, room, api).await?;
+    let named = request.model.take().or_else(|| model_in_query(ctx.head.uri.query()));
+    let id = ctx.state.id.to_str().unwrap_or_default().to_owned();
+    let inference = ctx.inference()?;
+    let model = named.map_or_else(|| inference.only_reranker(), Ok)?;
+    Ok(request.run(inference, room, &model, id).await?.into_json_response())
+}
+
+/// The value of `?model=`, for clients whose requests have no field for it.
+pub fn model_in_query(query: Option<&str>) -> Option<String> {
+    let (_, name) = predict::pairs(query?).find(|(name, _)| *name == "model")?;
+    Some(percent_decode_str(name).decode_utf8_lossy().into_owned())
+}
+
+impl RerankRequest {
+    /// Decodes a request, in the worker pool if it is large. `room` covers the JSON, and then the request.
+    ///
+    /// # Errors
+    /// It is invalid, or there is no room.
+    pub async fn decode(
+        json: Bytes,
+        mut room: Reservation,
+        api: RerankApi,
+    ) -> Result<(Self, Reservation), Fault> {
+        // The texts, and the document for the node.
+        room.grow(json.len().saturating_mul(2))?;
+        worker_pool::run(json.len(), move || Ok((Self::parse(&json, api)?, room))).await
+    }
+
+    /// Runs it on `model`, and encodes the response, which repeats `id`.
+    ///
+    /// # Errors
+    /// The model is no reranker, or the call fails.
+    pub async fn run(
+        self,
+        inference: Inference<'_>,
+        room: Reservation,
+        model: &str,
+        id: String,
+    ) -> Result<TaskBody, InferenceError> {
+        let Self { api, version, document, count, returned, .. } = self;
+        let model = inference.task_model(model, version.as_deref(), TaskRoute::Rerank)?;
+        // These outlive the call, with which `room` ends.
+        let returned_bytes = returned.iter().map(String::len).sum();
+        let returned_room = inference.shared().bodies.reserve(returned_bytes)?;
+        let json = (Task::CONTENT_TYPE.to_owned(), Parameter::Text("application/json".to_owned()));
+        let input = TaskInput::one(Task::DOCUMENT, count, document, Parameters::from([json]))?;
+        let done = inference.run_task(model, input, room).await?;
+        done.encode(returned_bytes, move |done| {
+            let _room = returned_room;
+            response::write(done, api, &id, count, &returned)
+        })
+        .await
+    }
+}

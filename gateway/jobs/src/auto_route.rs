@@ -1,0 +1,199 @@
+//! Chooses the route of a job that names only a model: a broker's message, a watched folder's file, or `input`.
+//!
+//! | the model | the body | goes to |
+//! |---|---|---|
+//! | any | a JSON object with an array for each of the model's input tensors | `/generate` |
+//! | text classifier, reranker, tabular model | any other | `/predict` |
+//! | text embeddings | any other | `/v1/embeddings` |
+//! | any other | any | the route that it was stored with |
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use lineside_brokers::AUTO_ROUTE;
+use lineside_gateway_core::{
+    bounded::Object,
+    cluster::Cluster,
+    encoding::or_encoding,
+    errors::invalid,
+    models::{self, PredictKind},
+};
+use lineside_jobs::Request;
+use lineside_wire::{Fault, ModelInfo, TENSORS_MAX, Task};
+use serde_json::value::{RawValue, to_raw_value};
+use tokio::time::Instant;
+
+use crate::submit::post;
+
+/// How long a node may take to name a model's inputs, where the member list has no room for them.
+const DESCRIBE_WITHIN: Duration = Duration::from_secs(5);
+
+const JSON: &str = "application/json";
+
+type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+/// Whether a model may take plain text or a table: it does, or it is not loaded yet.
+pub(crate) fn takes_text(models: &[ModelInfo], name: &str) -> bool {
+    let model = models::find(models, name, None).ok();
+    model.is_none_or(|model| models::has_unknown_tasks(model) || has_text_task(model))
+}
+
+/// Returns the request that a job runs.
+///
+/// # Errors
+/// The body is nothing that the model's task takes.
+pub(crate) async fn resolve(
+    cluster: &dyn Cluster,
+    name: &str,
+    version: Option<&str>,
+    request: Request,
+) -> Result<Request, Fault> {
+    let is_auto = request.headers.iter().any(|(name, _)| name == AUTO_ROUTE.0);
+    if !is_auto || !models::find(&cluster.models(), name, version).is_ok_and(has_text_task) {
+        return Ok(request);
+    }
+    let models = models::described(cluster, name, version, Instant::now() + DESCRIBE_WITHIN).await;
+    let Ok(model) = models::find(&models, name, version) else { return Ok(request) };
+    Ok(route(model, version, &request.body)?.unwrap_or(request))
+}
+
+fn has_text_task(model: &ModelInfo) -> bool {
+    model.tasks.contains(&Task::Embed)
+        || PredictKind::of(model).is_some_and(|kind| kind != PredictKind::Image)
+}
+
+/// The request for the model's task, or `None` for tensors. Pure.
+fn route(model: &ModelInfo, version: Option<&str>, body: &Bytes) -> Result<Option<Request>, Fault> {
+    let fields = fields(body)?;
+    if fields.as_ref().is_some_and(|fields| holds_tensors(model, fields)) {
+        return Ok(None);
+    }
+    let predict =
+        |media, body| post(format!("{}/predict", model_path(model.name.as_str(), version)), media, body);
+    Ok(Some(match (PredictKind::of(model), fields) {
+        (Some(PredictKind::Table), _) => predict("application/octet-stream", body.clone()),
+        (Some(PredictKind::Text | PredictKind::Rerank), Some(mut fields)) => {
+            // The sender's own name for the message is no input.
+            fields.remove("id");
+            predict(JSON, encoded(&fields))
+        }
+        (Some(PredictKind::Text | PredictKind::Rerank), None) => predict("text/plain", body.clone()),
+        (Some(PredictKind::Image) | None, Some(fields)) => embeddings(model, version, fields),
+        (Some(PredictKind::Image) | None, None) => {
+            let text =
+                std::str::from_utf8(body).map_err(|_| or_encoding(body, invalid("the text is not UTF-8")))?;
+            embeddings(model, version, Fields::from([("input".to_owned(), &*string(text))]))
+        }
+    }))
+}
+
+/// The fields of a JSON object; an array of strings counts as `texts`. `None` for anything else, such as a log line that
+/// begins with a bracket.
+fn fields(body: &[u8]) -> Result<Option<Fields<'_>>, Fault> {
+    let mut start = body.iter().filter(|byte| !byte.is_ascii_whitespace());
+    let fields = match (start.next(), start.next()) {
+        (Some(b'{'), _) => serde_json::from_slice::<Object<'_, TENSORS_MAX>>(body).map(|object| object.0),
+        (Some(b'['), Some(b'"')) => {
+            serde_json::from_slice(body).map(|texts| Fields::from([("texts".to_owned(), texts)]))
+        }
+        _ => return Ok(None),
+    };
+    fields
+        .map(Some)
+        .map_err(|error| or_encoding(body, invalid(format!("the input is not valid JSON: {error}"))))
+}
+
+pub(crate) fn model_path(name: &str, version: Option<&str>) -> String {
+    let version = version.map(|version| format!("/versions/{version}")).unwrap_or_default();
+    format!("/v2/models/{name}{version}")
+}
+
+fn holds_tensors(model: &ModelInfo, fields: &Fields<'_>) -> bool {
+    let is_given = |name: &String| fields.get(name).is_some_and(|value| value.get().starts_with('['));
+    !model.inputs.is_empty() && model.inputs.iter().all(|input| is_given(&input.name))
+}
+
+/// The request of `/v1/embeddings`, where `text` and `texts` mean `input`, as they do for a text classifier.
+fn embeddings(model: &ModelInfo, version: Option<&str>, fields: Fields<'_>) -> Request {
+    let (name, version) = (string(model.name.as_str()), version.map(string));
+    // Shortens the lifetime of the values to that of the name.
+    let mut fields: Fields<'_> = fields;
+    if let Some(input) = ["input", "texts", "text"].into_iter().find_map(|name| fields.remove(name)) {
+        fields.insert("input".to_owned(), input);
+    }
+    // A message must not choose another model than that of its job.
+    fields.insert("model".to_owned(), &name);
+    fields.insert("version".to_owned(), version.as_deref().unwrap_or(RawValue::NULL));
+    post("/v1/embeddings".to_owned(), JSON, encoded(&fields))
+}
+
+fn string(text: &str) -> Box<RawValue> {
+    to_raw_value(text).expect("a text is JSON")
+}
+
+fn encoded(fields: &Fields<'_>) -> Bytes {
+    serde_json::to_vec(fields).expect("it was JSON").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::{Datatype, EngineInfo, ModelState, TaskInfo, TensorSpec, testing};
+
+    use super::*;
+
+    fn model(section: &str) -> ModelInfo {
+        let task = TaskInfo { section: section.to_owned(), ..TaskInfo::default() };
+        ModelInfo {
+            tasks: vec![if section == "embed" { Task::Embed } else { Task::Predict }],
+            engine: Some(Box::new(EngineInfo { tasks: vec![task], ..EngineInfo::default() })),
+            inputs: vec![TensorSpec { name: "x".to_owned(), datatype: Datatype::Fp32, shape: vec![-1, 1] }],
+            ..testing::model("m", ModelState::Ready)
+        }
+    }
+
+    /// The target, the content type and the body.
+    fn routed(section: &str, body: &'static str) -> Option<String> {
+        let Request { target, headers, body, .. } =
+            route(&model(section), None, &Bytes::from(body)).unwrap()?;
+        Some(format!("{target} {} {}", headers[0].1, String::from_utf8_lossy(&body)))
+    }
+
+    #[test]
+    fn a_message_goes_to_the_task_of_its_model() {
+        for (section, body, expected) in [
+            ("table", "x\n1", "/v2/models/m/predict application/octet-stream x\n1"),
+            ("table", r#"{"x":1}"#, r#"/v2/models/m/predict application/octet-stream {"x":1}"#),
+            ("classify", "[ERROR] leak", "/v2/models/m/predict text/plain [ERROR] leak"),
+            ("classify", r#"["a"]"#, r#"/v2/models/m/predict application/json {"texts":["a"]}"#),
+            ("classify", r#"{"id":7,"text":"a"}"#, r#"/v2/models/m/predict application/json {"text":"a"}"#),
+            ("embed", "a", r#"/v1/embeddings application/json {"input":"a","model":"m","version":null}"#),
+            (
+                "embed",
+                r#"{"texts":["a"],"model":"other"}"#,
+                r#"/v1/embeddings application/json {"input":["a"],"model":"m","version":null}"#,
+            ),
+        ] {
+            assert_eq!(routed(section, body).as_deref(), Some(expected));
+        }
+    }
+
+    #[test]
+    fn json_that_was_cut_off_is_no_plain_text() {
+        assert!(route(&model("classify"), None, &Bytes::from(r#"["the pump", "the"#)).is_err());
+    }
+
+    #[test]
+    fn tensors_by_name_stay_tensors() {
+        for section in ["table", "classify", "embed"] {
+            assert_eq!(routed(section, r#"{"x": [[1]]}"#), None, "{section}");
+        }
+    }
+
+    #[test]
+    fn text_is_rejected_early_only_for_a_model_that_is_known_to_take_none() {
+        assert!(takes_text(&[], "m") && takes_text(&[testing::model("m", ModelState::Loading)], "m"));
+        assert!(takes_text(&[model("table")], "m") && takes_text(&[model("embed")], "m"));
+        assert!(!takes_text(&[model("predict")], "m"));
+        assert!(!takes_text(&[testing::model("m", ModelState::Ready)], "m"));
+    }
+}

@@ -1,0 +1,64 @@
+//! `predict`, `embed` and `rerank` as JSON-RPC. Their results are the bodies of the HTTP routes.
+
+use bytes::Bytes;
+use lineside_gateway_api::{openai::EmbeddingsRequest, predict::PredictRequest, rerank::RerankRequest};
+use lineside_gateway_core::{
+    errors::invalid,
+    inference::{TaskBody, TaskRoute},
+    request_log::LoggedRequest,
+    route::RerankApi,
+    worker_pool,
+};
+use serde_json::value::RawValue;
+
+use super::json::{Extra, RpcContext, broken, by_name};
+use crate::jsonrpc::{Call, Outcome};
+
+impl RpcContext<'_> {
+    pub(super) async fn task(
+        &self,
+        route: TaskRoute,
+        call: &Call<'_>,
+        logged: &mut LoggedRequest,
+    ) -> Outcome {
+        let params = by_name(call.params)?;
+        // The worker owns what it reads. Copying takes a hundredth of the time that parsing does.
+        let room = self.shard.shared.bodies.reserve(params.len())?;
+        let params = params.to_owned();
+        let (extra, json, room) =
+            worker_pool::run(params.len(), move || (Extra::read(&params), Bytes::from(params), room)).await;
+        let extra = extra?;
+        if extra.stream {
+            return Err(invalid(
+                "params: this method has one result, which is not streamed: leave stream out",
+            ));
+        }
+        let inference = self.inference(logged, &extra);
+        let outcome = match route {
+            TaskRoute::Predict => {
+                let (request, room) = PredictRequest::decode(json, room).await?;
+                logged.is_for(&request.model);
+                request.run(inference, room).await
+            }
+            TaskRoute::Embed => {
+                let (request, room) = EmbeddingsRequest::decode(json, room).await?;
+                logged.is_for(&request.model);
+                request.run(inference, room).await
+            }
+            TaskRoute::Rerank => {
+                let (mut request, room) = RerankRequest::decode(json, room, RerankApi::CohereV2).await?;
+                let model = request.model.take().map_or_else(|| inference.only_reranker(), Ok)?;
+                logged.is_for(&model);
+                request.run(inference, room, &model, self.id.clone()).await
+            }
+        };
+        let TaskBody { bytes, room, flight } = outcome.map_err(|error| self.failed(logged, error))?;
+        self.record(logged, flight);
+        let check = move |bytes| {
+            let json = String::from_utf8(bytes).map_err(|error| broken(&error))?;
+            RawValue::from_string(json).map_err(|error| broken(&error))
+        };
+        let (json, room) = worker_pool::run(bytes.len(), move || (check(bytes), room)).await;
+        self.held_raw(json?, room)
+    }
+}
