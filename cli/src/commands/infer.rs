@@ -1,8 +1,9 @@
 //! `lineside infer`: one call of a model, from the command line.
 
-mod image;
+mod file;
 mod inputs;
 mod outputs;
+mod prediction;
 
 use std::{path::PathBuf, time::Duration};
 
@@ -17,6 +18,7 @@ use crate::{
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs},
 };
+use file::FileKind;
 use inputs::{GivenInput, GivenShape};
 
 /// `lineside infer`.
@@ -25,9 +27,9 @@ use inputs::{GivenInput, GivenShape};
 pub(crate) struct InferArgs {
     /// The model's name
     model: String,
-    /// A JPEG, PNG, BMP or TIFF file: prints the model's labels or boxes, and its verdict
+    /// An image, or a .txt, .csv or .json file: prints the model's results and its verdict
     #[arg(conflicts_with_all = ["input", "shape", "output_name"])]
-    image: Option<PathBuf>,
+    file: Option<PathBuf>,
     /// Only this version [default: the latest that serves]
     #[arg(long = "version", id = "model_version", value_name = "N")]
     version: Option<ModelVersion>,
@@ -53,6 +55,7 @@ pub(crate) struct InferArgs {
 const EXAMPLES: &str = "\
 Examples:
   lineside infer surface-defects part.jpg
+  lineside infer tool-wear shift.csv
   lineside infer add --input a=[1,2] --input b=[3,4]
   lineside infer vibration-anomaly --input features=@row.json --deadline 500ms -o json
   lineside infer surface-defects --input image=@parts.f32 --shape image=10,1,64,64";
@@ -66,7 +69,7 @@ fn deadline(text: &str) -> Result<Duration, String> {
 impl InferArgs {
     /// Calls the model and shows the answer.
     pub(crate) fn run(self) -> Outcome {
-        let Self { model, image, version, input, shape, deadline, output_name, connect, format } = self;
+        let Self { model, file, version, input, shape, deadline, output_name, connect, format } = self;
         connect.run(async move |client| {
             let list = client.members().await.map_err(|error| not_answered(&error))?;
             let roster = Roster::new(list);
@@ -85,8 +88,9 @@ impl InferArgs {
             if let Some(ModelVersion(version)) = version {
                 request = request.version(version);
             }
-            if let Some(file) = &image {
-                request = image::attach(request, file, info)?;
+            let kind = file.as_deref().map(|file| FileKind::of(info, file)).transpose()?;
+            if let Some((kind, file)) = kind.zip(file.as_deref()) {
+                request = kind.attach(request, file)?;
             } else {
                 for tensor in inputs::tensors(&input, &shape, info)? {
                     request = request.tensor(tensor);
@@ -96,8 +100,8 @@ impl InferArgs {
                 request = request.output(name);
             }
             let start = Instant::now();
-            let answer = request.send().await.map_err(|error| not_inferred(&error, info, image.is_some()))?;
-            show(&roster, &answer, start.elapsed(), image.is_some(), format.output)
+            let answer = request.send().await.map_err(|error| not_inferred(&error, info, kind))?;
+            show(&roster, &answer, start.elapsed(), kind, format.output)
         })
     }
 }
@@ -152,7 +156,7 @@ fn takes(model: &ModelInfo) -> String {
 }
 
 /// A call that failed, and whether the model may have run.
-fn not_inferred(error: &CallError, model: &ModelInfo, is_image: bool) -> Failure {
+fn not_inferred(error: &CallError, model: &ModelInfo, kind: Option<FileKind>) -> Failure {
     let remedy = match error {
         CallError::UnknownModel { .. } | CallError::UnknownVersion { .. } => {
             "`lineside models` lists the models".to_owned()
@@ -164,16 +168,16 @@ fn not_inferred(error: &CallError, model: &ModelInfo, is_image: bool) -> Failure
         }
         CallError::Late { .. } => "try again with a longer --deadline; the model may have run".to_owned(),
         CallError::Lost { .. } => "try again; the model may have run".to_owned(),
-        CallError::Refused { .. } if is_image => image::FORMATS.to_owned(),
-        CallError::Refused { .. } => takes(model),
+        CallError::Refused { .. } => kind.map_or_else(|| takes(model), |kind| kind.formats().to_owned()),
     };
     Failure::new(Exit::Failure, format!("the request to {} failed", model.name), error, remedy)
 }
 
-fn show(roster: &Roster, answer: &Answer, took: Duration, is_image: bool, format: Format) -> Outcome {
+fn show(roster: &Roster, answer: &Answer, took: Duration, kind: Option<FileKind>, format: Format) -> Outcome {
     let row = roster.rows().iter().find(|row| row.node == answer.node);
     let node = row.map_or_else(|| answer.node.short(), |row| label(roster.rows(), row));
-    let prediction = is_image.then(|| image::prediction(answer)).transpose()?;
+    let prediction =
+        kind.filter(|kind| *kind != FileKind::Embed).map(|_| prediction::read(answer)).transpose()?;
     match format {
         Format::Json => output::json(&outputs::json(answer, prediction, &node, took))?,
         Format::Table => output::data(outputs::text(answer, prediction.as_ref(), &node, took))?,

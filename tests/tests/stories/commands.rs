@@ -145,9 +145,9 @@ async fn infer_sends_an_image_and_prints_labels_and_verdict() {
     assert_eq!(document["node_name"], "press", "{document}");
 
     let no_images = floor.lineside("press", &["infer", "add", image]).await;
-    no_images.assert_failed(USAGE, &["add does not accept images", "[predict]", "--input"]);
+    no_images.assert_failed(USAGE, &["add does not accept files", "[predict]", "--input"]);
     let missing = floor.lineside("press", &["infer", "surface-defects", "absent.jpg"]).await;
-    missing.assert_failed(USAGE, &["cannot read the image", "absent.jpg"]);
+    missing.assert_failed(USAGE, &["cannot read the file", "absent.jpg"]);
     let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
     let no_image = floor.lineside("press", &["infer", "surface-defects", manifest]).await;
     no_image.assert_failed(1, &["not a JPEG, PNG, BMP or TIFF"]);

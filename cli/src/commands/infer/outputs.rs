@@ -7,7 +7,6 @@ use lineside_client::{Answer, Element, Output};
 use lineside_wire::Datatype;
 use serde_json::{Map, Value, json};
 
-use super::image;
 use crate::output::time_us;
 
 /// Elements of an output that a person is shown; `-o json` has all.
@@ -53,7 +52,8 @@ pub(super) fn text(
     node_name: &str,
     took: Duration,
 ) -> String {
-    let mut lines = prediction.map_or_else(|| answer.outputs().iter().map(line).collect(), image::lines);
+    let mut lines =
+        prediction.map_or_else(|| answer.outputs().iter().map(line).collect(), super::prediction::lines);
     let time = |time: Duration| time_us(micros(time));
     lines.push(format!(
         "{} version {} on {node_name}, attempts {}, queued {}, ran {}, total {}",
@@ -68,14 +68,18 @@ pub(super) fn text(
 }
 
 fn line(output: &Output) -> String {
-    let elements = elements(output);
+    let dims: Vec<_> = output.shape().iter().map(ToString::to_string).collect();
+    format!("{} {}[{}] = {}", output.name(), output.datatype(), dims.join(","), shortened(&elements(output)))
+}
+
+/// The first elements in brackets, and how many more there are.
+pub(super) fn shortened(elements: &[Value]) -> String {
     let shown: Vec<_> = elements.iter().take(SHOWN_MAX).map(ToString::to_string).collect();
     let more = match elements.len().saturating_sub(SHOWN_MAX) {
         0 => String::new(),
         more => format!(", … {more} more"),
     };
-    let dims: Vec<_> = output.shape().iter().map(ToString::to_string).collect();
-    format!("{} {}[{}] = [{}{more}]", output.name(), output.datatype(), dims.join(","), shown.join(", "))
+    format!("[{}{more}]", shown.join(", "))
 }
 
 fn micros(time: Duration) -> u64 {

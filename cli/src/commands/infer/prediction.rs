@@ -1,0 +1,116 @@
+//! A node's prediction, in lines for a person.
+
+use lineside_client::Answer;
+use lineside_wire::Task;
+use serde_json::{Map, Value};
+
+use super::outputs::shortened;
+use crate::exit::{Exit, Failure};
+
+/// The fields of the node's prediction.
+pub(super) fn read(answer: &Answer) -> Result<Map<String, Value>, Failure> {
+    let blobs = answer.output(Task::PREDICTION).and_then(|output| output.to_blobs()).unwrap_or_default();
+    let fields = blobs.first().and_then(|blob| serde_json::from_slice(blob).ok());
+    fields.ok_or_else(|| Failure::new(Exit::Failure, "the response contains no prediction", "", ""))
+}
+
+/// One line per label, box, entity, document or row, then the verdict.
+pub(super) fn lines(prediction: &Map<String, Value>) -> Vec<String> {
+    let entries = |name: &str| prediction.get(name).and_then(Value::as_array).into_iter().flatten();
+    let mut lines: Vec<_> =
+        ["labels", "boxes", "entities"].into_iter().flat_map(entries).map(scored).collect();
+    lines.extend(entries("results").zip(1..).flat_map(|(entry, number)| result(entry, number)));
+    lines.extend(entries("rows").zip(1..).map(|(entry, number)| row(entry, number)));
+    lines.extend(prediction.get("anomaly").map(|anomaly| {
+        format!(
+            "anomaly score {:.3}, threshold {:.3}",
+            number(&anomaly["score"]),
+            number(&anomaly["threshold"])
+        )
+    }));
+    let embedding = prediction.get("embedding").and_then(Value::as_array);
+    lines.extend(embedding.map(|values| format!("embedding[{}] = {}", values.len(), shortened(values))));
+    if lines.is_empty() {
+        lines.push("nothing detected".to_owned());
+    }
+    if prediction.get("truncated") == Some(&Value::Bool(true)) {
+        let what = if prediction.contains_key("boxes") {
+            "there are more boxes"
+        } else {
+            "only the start of the text was read"
+        };
+        lines.push(format!("truncated: {what}"));
+    }
+    lines.extend(prediction.get("verdict").and_then(Value::as_str).map(|word| format!("verdict: {word}")));
+    lines
+}
+
+/// A score and a label, then where it is.
+fn scored(entry: &Value) -> String {
+    let label = entry["label"].as_str().map_or_else(|| entry["index"].to_string(), str::to_owned);
+    let count = |name: &str| entry[name].as_array().map(|list| format!("{name}: {}", list.len()));
+    let parts = [
+        Some(format!("{:.3}  {label}", number(&entry["score"]))),
+        entry.get("box").map(Value::to_string),
+        entry
+            .get("rotated")
+            .map(|rotated| format!("rotated by {:.1}°", number(&rotated["angle"]).to_degrees())),
+        count("polygons"),
+        count("keypoints"),
+        entry.get("text").map(|text| format!("{text}  {}..{}", entry["start"], entry["end"])),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join("  ")
+}
+
+/// A reranker's document, or the prediction for one of several texts.
+fn result(entry: &Value, position: u64) -> Vec<String> {
+    match entry.as_object().filter(|entry| !entry.contains_key("index")) {
+        Some(prediction) => {
+            let own = lines(prediction).into_iter().map(|line| format!("  {line}"));
+            [format!("text {position}:")].into_iter().chain(own).collect()
+        }
+        None => vec![format!("{:.3}  documents[{}]", number(&entry["score"]), entry["index"])],
+    }
+}
+
+fn row(entry: &Value, position: u64) -> String {
+    let result =
+        entry.get("value").or_else(|| entry.get("values")).map_or_else(|| scored(entry), Value::to_string);
+    let verdict = entry["verdict"].as_str().map(|word| format!("  {word}")).unwrap_or_default();
+    format!("row {position}: {result}{verdict}")
+}
+
+fn number(value: &Value) -> f64 {
+    value.as_f64().unwrap_or(f64::NAN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(json: &str) -> Vec<String> {
+        lines(&serde_json::from_str(json).unwrap())
+    }
+
+    #[test]
+    fn boxes_show_their_corners_and_unnamed_labels_their_index() {
+        let boxes = r#"{"boxes":[{"index":2,"score":0.8,"box":[1.0,0.0,3.0,2.4]}],"verdict":"NOK"}"#;
+        assert_eq!(shown(boxes), ["0.800  2  [1.0,0.0,3.0,2.4]", "verdict: NOK"]);
+        assert_eq!(shown(r#"{"boxes":[]}"#), ["nothing detected"]);
+    }
+
+    #[test]
+    fn every_other_kind_has_lines_of_its_own() {
+        let anomaly = r#"{"anomaly":{"score":0.25,"threshold":0.5,"anomalous":false},"verdict":"OK"}"#;
+        assert_eq!(shown(anomaly), ["anomaly score 0.250, threshold 0.500", "verdict: OK"]);
+        assert_eq!(shown(r#"{"embedding":[0.5,1.0]}"#), ["embedding[2] = [0.5, 1.0]"]);
+        assert_eq!(shown(r#"{"results":[{"index":1,"score":0.9}],"tokens":7}"#), ["0.900  documents[1]"]);
+        let rows = r#"{"rows":[{"label":"worn","index":1,"score":0.7,"verdict":"NOK"},{"value":2.5}]}"#;
+        assert_eq!(shown(rows), ["row 1: 0.700  worn  NOK", "row 2: 2.5"]);
+        let texts = r#"{"results":[{"entities":[{"label":"PER","score":1,"text":"Jo","start":0,"end":2}],"truncated":true}]}"#;
+        assert_eq!(
+            shown(texts),
+            ["text 1:", "  1.000  PER  \"Jo\"  0..2", "  truncated: only the start of the text was read"]
+        );
+    }
+}
