@@ -68,6 +68,18 @@ mod tests {
     }
 
     #[test]
+    fn bare_file_inherits_the_descriptions_of_a_folder_and_a_folder_none() {
+        let descriptions =
+            ["1_Pooling/config.json", "config.json", "modules.json", "preprocessor_config.json"];
+        let paths = descriptions.iter().chain(&["2_Dense/model.safetensors", "model.onnx"]);
+        let file = |path| ManifestFile { path: format!("version/{path}"), bytes: 0, pieces: Vec::new() };
+        let base = ModelManifest { files: paths.map(file).collect() };
+        let bare = inherited(&base, &["version/model.onnx"]);
+        assert!(bare.iter().map(|file| within(&file.path)).eq(descriptions));
+        assert!(inherited(&base, &["version/model.onnx", "version/config.json"]).is_empty());
+    }
+
+    #[test]
     fn pushed_files_are_never_replaced_or_contradicted() {
         assert_eq!(inherits(&["version/model.onnx", "version/labels.txt"]), ["model.toml", "tokenizer.json"]);
         assert_eq!(inherits(&["version/model.gguf"]), ["model.toml"]);

@@ -4,6 +4,8 @@
 //! <models>/<name>/<version>/model.onnx      several versions of a model
 //! <models>/<name>/model.toml                their settings, if there are any, or Triton's config.pbtxt
 //! <models>/<name>/<version>/model.toml      those of one version, in the place of the others
+//! <models>/<name>/onnx/model.onnx           version 1, in the folder that it was downloaded or exported as; also below a
+//!                                           version (see `export`)
 //! <models>/<name>.onnx                      version 1 of a model
 //! <models>/<name>.gguf                      version 1 of a language model in a file of llama.cpp; also below its name or a
 //!                                           version, under any name, where it is the only model
@@ -31,6 +33,7 @@
 #![expect(missing_docs, reason = "internal to the node: a comment that repeats a name is left out")]
 
 pub mod digest;
+mod export;
 pub mod foreign;
 pub mod gguf;
 pub mod language_model;
@@ -57,6 +60,7 @@ use std::{
 
 use lineside_wire::{ModelName, ModelVersion};
 
+pub use export::folder_of_graph;
 pub use listing::{names, read};
 pub use local::{LocalVersion, received_path};
 pub use replicas::{ClusterModels, REMOVED, Replica, VersionFiles, WithheldVersion};
@@ -65,6 +69,7 @@ pub use stamps::Stamps;
 pub use truncate::clipped;
 pub use versions::RepositoryVersion;
 
+use export::{DESCRIPTIONS, Export};
 use foreign::{Foreign, is_gguf, is_model};
 use language_model::graph_in;
 use listing::lies_there;
@@ -239,7 +244,7 @@ impl Scan {
                 found.stamps.insert(version, copy.stamps(&id).cloned().unwrap_or_default());
             } else if let Some(Ok(place)) = found.versions.get(&version) {
                 let place = place.clone();
-                let stamps = found.beside(&self.root, name, &place).with_directory(&self.root, &place);
+                let stamps = found.stamps_of(&self.root, name, &place);
                 found.stamps.insert(version, stamps);
             }
         }
@@ -319,6 +324,24 @@ impl Scan {
 }
 
 impl ModelListing {
+    /// How the files of the version at `place` are.
+    fn stamps_of(&mut self, root: &Path, name: &ModelName, place: &Path) -> Stamps {
+        let Ok(Some(export)) = Export::of_version(root, place) else {
+            return self.beside(root, name, place).with_directory(root, place, &|_| true);
+        };
+        let beside = match layout(place) {
+            Layout::Directory => self.beside(root, name, place).clone(),
+            // Of the files at the top of the repository, a folder has only its settings and what they name.
+            Layout::File => {
+                let named = self.named.iter().map(|file| self.settings.with_file_name(file));
+                let named = named.filter(|file| !is_unowned(file));
+                let files: Vec<_> = named.chain([self.settings.clone()]).collect();
+                Stamps::default().with_files(root, files.iter().map(PathBuf::as_path))
+            }
+        };
+        beside.with_directory(root, place, &|path| export.includes(path))
+    }
+
     /// How the files were that lie beside a version: looked at once for all versions.
     fn beside(&mut self, root: &Path, name: &ModelName, place: &Path) -> &Stamps {
         let Self { files, named, settings, .. } = self;
@@ -327,6 +350,7 @@ impl ModelListing {
             let named = named.iter().flat_map(|file| {
                 [settings.with_file_name(file), Path::new(name.as_str()).join(file), PathBuf::from(file)]
             });
+            let named = named.filter(|file| !is_unowned(file));
             let common: Vec<PathBuf> = named.chain(settings_files(settings)).collect();
             let common = common.iter().map(PathBuf::as_path);
             match layout(place) {
@@ -339,6 +363,11 @@ impl ModelListing {
     }
 }
 
+/// Whether a path of the repository is a description at its top, where nothing says which model it describes.
+fn is_unowned(path: &Path) -> bool {
+    DESCRIPTIONS.iter().any(|name| path == Path::new(name))
+}
+
 /// The files that settings name, or that are looked for without being named.
 fn files_of(settings: &Settings) -> Vec<String> {
     let outputs = settings.declared.iter().flat_map(|declared| &declared.outputs);
@@ -349,7 +378,8 @@ fn files_of(settings: &Settings) -> Vec<String> {
 /// Where the model of a version really lies.
 fn model_file(root: &Path, place: &Path) -> Result<PathBuf, String> {
     let directory = root.join(place);
-    let file = match (graph_in(&directory), gguf::file_in(&directory), layout(place)) {
+    let graph = Export::of_version(root, place)?.map(|export| export.graph).or_else(|| graph_in(&directory));
+    let file = match (graph, gguf::file_in(&directory), layout(place)) {
         (Some(graph), _, _) => place.join(graph),
         (None, Some(file), _) => place.join(file),
         (None, None, Layout::Directory) => place.join(name_in(&directory)),

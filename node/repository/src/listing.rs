@@ -12,6 +12,7 @@ use lineside_wire::{ModelName, ModelVersion};
 
 use crate::{Layout, MODEL_FILE, MODELS_MAX, ModelListing, OUTSIDE, Place, RefusedEntry, Scan, layout};
 use crate::{
+    export::{Export, is_module},
     foreign::{Foreign, is_gguf, is_model},
     gguf,
     language_model::{defect_in, graph_in},
@@ -180,6 +181,9 @@ impl Scan {
             return self.add(&name, ModelVersion::ONLY, Ok(path.to_owned()));
         }
         let (name, listed) = match (name_of(path), Directories::read(&self.root, path)) {
+            (Ok(name), Ok(listed)) if listed.is_export => {
+                return self.add(&name, ModelVersion::ONLY, Ok(path.to_owned()));
+            }
             (Ok(name), Ok(listed)) => (name, listed),
             // The file of a language model may lie there alone.
             (Ok(name), Err(reason)) => {
@@ -188,7 +192,7 @@ impl Scan {
             }
             (Err(reason), Ok(Directories { versions, .. })) => {
                 let first = versions.into_values().next().unwrap_or_default();
-                return self.refuse(path.join(first), reason);
+                return self.refuse(path.join(first).components().collect(), reason);
             }
             (Err(reason), Err(_)) => return self.refuse(path.to_owned(), reason),
         };
@@ -231,6 +235,8 @@ struct Directories {
     versions: BTreeMap<ModelVersion, OsString>,
     /// Those that are no versions, and why.
     others: BTreeMap<OsString, String>,
+    /// Whether it has no versions, and is itself the folder of a model.
+    is_export: bool,
 }
 
 impl Directories {
@@ -243,8 +249,9 @@ impl Directories {
         let mut found = Self::default();
         for entry in fs::read_dir(&at).map_err(unreadable)? {
             let entry = entry.map_err(unreadable)?;
-            if !is_hidden(&entry.file_name()) && is_directory(&entry) {
-                found.add(entry.file_name());
+            let name = entry.file_name();
+            if !is_hidden(&name) && is_directory(&entry) && !name.to_str().is_some_and(is_module) {
+                found.add(name);
             }
         }
         // A language model needs no versions, so their lack is not what is wrong with it.
@@ -252,6 +259,12 @@ impl Directories {
             && let Some(defect) = defect_in(&at)
         {
             return Err(defect.to_string());
+        }
+        // A number is a version's name, and `NAME.onnx` is version 1 whatever lies in `NAME/`.
+        let is_folder = version_of(&path.to_string_lossy()).is_err()
+            && !root.join(format!("{}.onnx", path.display())).is_file();
+        if found.versions.is_empty() && is_folder && Export::find(&at, path)?.is_some() {
+            return Ok(Self { is_export: true, ..Self::default() });
         }
         if found.versions.is_empty() && found.others.is_empty() {
             let path = path.display();

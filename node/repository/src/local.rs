@@ -11,10 +11,25 @@ use lineside_wire::{ModelName, ModelVersion};
 
 use crate::{GGUF_FILE, MODEL_FILE, SETTINGS_FILES, VersionId, listing::read};
 use crate::{
+    export::{DESCRIPTIONS, Export, folder_of_graph, is_module},
     foreign::{Foreign, is_gguf, is_model},
+    language_model::{TEMPLATE, TOKENIZER, TOKENIZER_CONFIG, defect_in, graph_in},
     scan::{head, scan, scan_gguf},
     settings::{ModelLimits, TaskSchema},
 };
+
+/// Most directories above a file of a version, as a manifest allows. It also ends a cycle of links.
+const LEVELS_MAX: usize = 6;
+
+/// What a graph needs of its folder besides the [`DESCRIPTIONS`].
+const COMPANIONS: [&str; 6] = [
+    TOKENIZER,
+    TOKENIZER_CONFIG,
+    TEMPLATE,
+    "generation_config.json",
+    "sentence_bert_config.json",
+    "special_tokens_map.json",
+];
 
 /// A version that can be brought into a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +41,14 @@ pub struct LocalVersion {
 }
 
 fn name_of(path: &Path) -> Option<ModelName> {
-    path.file_name()?.to_str()?.parse().ok()
+    let name = |path: &Path| path.file_name()?.to_str().map(str::to_owned);
+    // Hugging Face's cache: `models--OWNER--NAME/snapshots/HASH`.
+    let cached =
+        path.parent().filter(|above| above.ends_with("snapshots")).and_then(|above| name(above.parent()?));
+    match cached.as_deref().and_then(|cached| cached.strip_prefix("models--")?.rsplit("--").next()) {
+        Some(name) => name.parse().ok(),
+        None => name(path)?.parse().ok(),
+    }
 }
 
 impl LocalVersion {
@@ -37,8 +59,36 @@ impl LocalVersion {
     /// There is no model; the text says what is wrong.
     pub fn find(path: &Path, schema: TaskSchema) -> Result<Self, String> {
         let unreadable = |error: std::io::Error| format!("{} cannot be read: {error}", path.display());
-        let path = fs::canonicalize(path).map_err(unreadable)?;
-        if path.is_dir() { Self::of_directory(&path, schema) } else { Self::of_file(&path, schema) }
+        let real = fs::canonicalize(path).map_err(unreadable)?;
+        if real.is_dir() {
+            return Self::of_directory(&real, schema);
+        }
+        let mut version = Self::of_file(&real, schema)?;
+        version.add_descriptions(&std::path::absolute(path).map_err(unreadable)?).map_err(unreadable)?;
+        Ok(version)
+    }
+
+    /// Adds the files that describe a graph which was chosen out of an exported or downloaded folder. Beside a file of
+    /// another name they may be those of any model.
+    fn add_descriptions(&mut self, graph: &Path) -> std::io::Result<()> {
+        let folder = folder_of_graph(Path::new("/"), graph);
+        let name = graph.file_name().unwrap_or_default().to_string_lossy();
+        let is_of_folder = name == MODEL_FILE || (graph.parent() != Some(folder) && !is_gguf(graph));
+        if !is_of_folder || !DESCRIPTIONS.iter().any(|name| folder.join(name).is_file()) {
+            return Ok(());
+        }
+        let is_wanted = |path: &Path| {
+            let first = path.iter().next().unwrap_or_default().to_string_lossy();
+            is_module(&first) || DESCRIPTIONS.iter().chain(&COMPANIONS).any(|name| *name == first)
+        };
+        for directory in [folder, graph.parent().unwrap_or(folder)] {
+            add(&mut self.files, directory, Path::new(""), &is_wanted)?;
+        }
+        let settings = folder.join(SETTINGS_FILES[0]);
+        if settings.is_file() && !self.files.values().any(|file| file.ends_with(SETTINGS_FILES[0])) {
+            self.files.insert(SETTINGS_FILES[0].to_owned(), settings);
+        }
+        Ok(())
     }
 
     fn of_file(path: &Path, schema: TaskSchema) -> Result<Self, String> {
@@ -97,18 +147,27 @@ impl LocalVersion {
         if let Some(files) = name.as_ref().and_then(|name| in_repository(above, name, None, schema)) {
             return Ok(Self { name, files });
         }
+        let export = Export::find(path, path)?;
         let mut files = BTreeMap::new();
-        add(&mut files, path, "version/")
-            .map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
+        add(&mut files, path, Path::new(""), &|file| {
+            export.as_ref().is_none_or(|export| export.includes(file))
+        })
+        .map_err(|error| format!("{} cannot be read: {error}", path.display()))?;
         for beside in SETTINGS_FILES {
             if let Some(file) = files.remove(&format!("version/{beside}")) {
                 files.insert(beside.to_owned(), file);
             }
         }
+        if let Some(export) = export {
+            export.flatten(&mut files);
+        }
         let wanted = format!("version/{MODEL_FILE}");
-        if !files.contains_key(&wanted) {
+        if !files.contains_key(&wanted) && graph_in(path).is_none() {
             let models: Vec<_> = files.keys().filter(|path| is_model(path)).cloned().collect();
             let [model] = &models[..] else {
+                if let Some(defect) = defect_in(path) {
+                    return Err(defect.to_string());
+                }
                 let found = models.len();
                 return Err(format!(
                     "{} holds {found} models, and one is wanted: name its file, or the directory that holds {MODEL_FILE}",
@@ -163,20 +222,29 @@ fn in_repository(
     Some(scan.version_files(&id)?.files)
 }
 
-/// Adds all files below a directory but hidden ones.
-fn add(files: &mut BTreeMap<String, PathBuf>, directory: &Path, prefix: &str) -> std::io::Result<()> {
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
-        let Some(name) =
-            path.file_name().and_then(|name| name.to_str()).filter(|name| !name.starts_with('.'))
-        else {
+/// Adds the `wanted` files below `within` of a folder, but hidden ones. Follows links: a cache holds nothing else.
+fn add(
+    files: &mut BTreeMap<String, PathBuf>,
+    folder: &Path,
+    within: &Path,
+    wanted: &dyn Fn(&Path) -> bool,
+) -> std::io::Result<()> {
+    for entry in fs::read_dir(folder.join(within))? {
+        let name = entry?.file_name();
+        let path = within.join(&name);
+        if name.to_str().is_none_or(|name| name.starts_with('.')) || !wanted(&path) {
             continue;
-        };
-        let shared = format!("{prefix}{name}");
-        if path.is_dir() {
-            add(files, &path, &format!("{shared}/"))?;
+        }
+        let file = folder.join(&path);
+        if !file.is_dir() {
+            files.insert(format!("version/{}", path.display()), file);
+        } else if path.iter().count() <= LEVELS_MAX {
+            add(files, folder, &path, wanted)?;
         } else {
-            files.insert(shared, path);
+            return Err(std::io::Error::other(format!(
+                "{} is more than {LEVELS_MAX} levels deep",
+                path.display()
+            )));
         }
     }
     Ok(())

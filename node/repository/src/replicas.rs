@@ -17,6 +17,7 @@ use crate::{
     VersionId, layout, listing::read,
 };
 use crate::{
+    export::Export,
     foreign::is_gguf,
     settings::{Source, TaskSchema},
 };
@@ -202,6 +203,9 @@ impl Scan {
             let real =
                 fs::canonicalize(path).ok().filter(|real| real.starts_with(&self.root) && real.is_file())?;
             files.insert(shared_path(&id.name, place, path.strip_prefix(&self.root).ok()?)?, real);
+        }
+        if let Ok(Some(export)) = Export::of_version(&self.root, place) {
+            export.flatten(&mut files);
         }
         let own = self.own_settings(place).and_then(|own| Source::read(&self.root, &own, self.schema).ok());
         let own = own.map(|(_, settings)| (settings.copies, settings.place));

@@ -14,6 +14,7 @@ mod check;
 mod declared;
 pub mod effective;
 mod file;
+mod folder;
 mod pbtxt;
 mod rollout;
 mod serving;
@@ -25,8 +26,9 @@ use toml::de::ValueDeserializer;
 
 pub use check::ELEMENTS_MAX;
 pub use declared::DeclaredTensors;
-pub use file::{Folder, Source, nearest};
+pub use file::{Source, nearest};
 pub(crate) use file::{settings_files, settings_place};
+pub use folder::Folder;
 pub use rollout::{RolloutShare, RolloutStep, RolloutSteps};
 pub use serving::{
     Batching, BatchingMode, Cache, Execution, Generate, ModelLimits, Optimization, Sequence, Span, State,

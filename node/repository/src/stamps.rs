@@ -11,7 +11,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use crate::digest::Sha256;
+use crate::{digest::Sha256, export::is_module};
 
 /// Most files of a version that are looked at, and how deep below its directory. Models with external data have some
 /// hundred files.
@@ -33,10 +33,16 @@ struct Stamp {
 }
 
 impl Stamps {
-    /// The files in a model's directory, beside those of its versions: settings, labels, a tokenizer.
+    /// The files in a model's directory, beside those of its versions: settings, labels, a tokenizer and its modules.
     pub(super) fn beside_directories(root: &Path, name: &Path) -> Self {
         let mut stamps = BTreeMap::new();
-        add_directory(&mut stamps, root, &root.join(name), 0);
+        add_directory(&mut stamps, root, &root.join(name), 0, &|_| true);
+        for entry in fs::read_dir(root.join(name)).into_iter().flatten().flatten() {
+            let is_inside = || metadata_within(root, &entry.path()).is_some_and(|metadata| metadata.is_dir());
+            if entry.file_name().to_str().is_some_and(is_module) && is_inside() {
+                add_directory(&mut stamps, root, &entry.path(), 0, &|_| true);
+            }
+        }
         Self(Arc::new(stamps))
     }
 
@@ -51,10 +57,12 @@ impl Stamps {
         Self(Arc::new(stamps))
     }
 
-    /// These and all in the directory at `place`, if it is one.
-    pub(super) fn with_directory(&self, root: &Path, place: &Path) -> Self {
+    /// These and those in the directory at `place`, if it is one, whose paths within it are `wanted`.
+    pub(super) fn with_directory(&self, root: &Path, place: &Path, wanted: &dyn Fn(&Path) -> bool) -> Self {
         let mut stamps = BTreeMap::clone(&self.0);
-        add_directory(&mut stamps, root, &root.join(place), DEPTH_MAX);
+        let directory = root.join(place);
+        let wanted = |path: &Path| path.strip_prefix(&directory).is_ok_and(wanted);
+        add_directory(&mut stamps, root, &directory, DEPTH_MAX, &wanted);
         Self(Arc::new(stamps))
     }
 
@@ -95,7 +103,13 @@ impl Stamps {
 }
 
 /// Adds the files of a directory, and those of the directories in it, so deep.
-fn add_directory(stamps: &mut BTreeMap<PathBuf, Stamp>, root: &Path, directory: &Path, depth: usize) {
+fn add_directory(
+    stamps: &mut BTreeMap<PathBuf, Stamp>,
+    root: &Path,
+    directory: &Path,
+    depth: usize,
+    wanted: &dyn Fn(&Path) -> bool,
+) {
     // What cannot be read has no stamp; the load says why.
     let Ok(entries) = fs::read_dir(directory) else { return };
     for entry in entries.flatten() {
@@ -103,14 +117,14 @@ fn add_directory(stamps: &mut BTreeMap<PathBuf, Stamp>, root: &Path, directory: 
         // Copying programs write hidden files first, and rename them when they are whole.
         let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
         // Thousands of versions may be kept beside each other: nothing is looked up for them.
-        if is_hidden || (is_directory && depth == 0) || stamps.len() >= FILES_MAX {
+        if is_hidden || (is_directory && depth == 0) || stamps.len() >= FILES_MAX || !wanted(&entry.path()) {
             continue;
         }
         match metadata_within(root, &entry.path()) {
             Some(metadata) if !metadata.is_dir() => {
                 stamps.insert(entry.path(), Stamp::of(&metadata));
             }
-            Some(_) if depth > 0 => add_directory(stamps, root, &entry.path(), depth - 1),
+            Some(_) if depth > 0 => add_directory(stamps, root, &entry.path(), depth - 1, wanted),
             Some(_) | None => {}
         }
     }

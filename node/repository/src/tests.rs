@@ -150,8 +150,7 @@ fn files_of_other_kinds_are_told_with_the_way_to_a_model() {
         press.contains("put the model at press/1/model.onnx; \"model.tflite\", which lies there, is"),
         "{press}"
     );
-    let saw = scan.files(&id("saw", 1)).unwrap_err();
-    assert_eq!(saw, "there is no saw/1/model.onnx: \"best.onnx\" lies there");
+    assert!(scan.files(&id("saw", 1)).unwrap().model.ends_with("saw/1/best.onnx"));
 }
 
 #[test]
@@ -233,10 +232,9 @@ fn a_directory_is_read_as_it_lies() {
     let reason = |name: &str, version| scan.files(&id(name, version)).unwrap_err();
     let mut loaded = versions(&scan);
     loaded.retain(|id| scan.files(id).is_ok());
-    assert_eq!(loaded, [id("again", 1), id("press", 1), id("weld", 1)]);
+    assert_eq!(loaded, [id("again", 1), id("flat", 1), id("press", 1), id("weld", 1)]);
     assert!(reason("stolen", 1).contains("out of the repository"));
     assert!(reason("file", 1).contains("out of the repository"));
-    assert!(reason("flat", 1).contains("flat/1/model.onnx"));
     assert!(reason("hollow", 3).contains("no hollow/3/model.onnx"));
     assert!(reason("dangling", 1).contains("there is no"));
     assert!(read(&home.path().join("nowhere"), &BTreeSet::new(), &[]).is_err());

@@ -8,7 +8,11 @@ use std::{
 };
 
 use crate::{Files, SETTINGS_FILES};
-use crate::{foreign::is_gguf, language_model::defect_in};
+use crate::{
+    export::{DESCRIPTIONS, folder_of_graph},
+    foreign::is_gguf,
+    language_model::defect_in,
+};
 
 /// Most files of one directory that are named: warnings travel with the model's state.
 const NAMED_MAX: usize = 4;
@@ -21,19 +25,40 @@ impl Files {
         let first = Path::new(first);
         let Some(version) = model.parent().filter(|_| first != model) else {
             let right = first.with_extension("toml");
-            return self.misnamed(Path::new(""), &right, Some(first.as_os_str()));
+            let mut warnings = self.misnamed(Path::new(""), &right, Some(first.as_os_str()));
+            warnings.extend(self.unowned(first));
+            return warnings;
         };
         let [own, triton] = SETTINGS_FILES.map(Path::new);
         let mut warnings = self.misnamed(first, own, Some(first.as_os_str()));
         warnings.extend(self.misnamed(first, triton, None));
-        // Deeper lies `onnx/` of a language model, in which no settings are looked for.
-        if version.parent() == Some(first) && !version.ends_with("onnx") {
-            warnings.extend(self.misnamed(version, own, None));
+        let folder = folder_of_graph(&self.repository, &self.model);
+        let folder = folder.strip_prefix(&self.repository).unwrap_or(version);
+        if folder.parent() == Some(first) {
+            warnings.extend(self.misnamed(folder, own, None));
+        }
+        if folder != version && self.repository.join(version).join(own).exists() {
+            let file = version.join(own);
+            warnings.push(format!("{} is not read: move it to {}", file.display(), folder.display()));
         }
         // A GGUF file has all in it, whatever was downloaded with it.
         let defect = defect_in(&self.repository.join(version)).filter(|_| !is_gguf(model));
         warnings.extend(defect.map(|defect| format!("it generates no text: {defect}")));
         warnings
+    }
+
+    /// Descriptions at the top of the repository, beside the single file `model` and perhaps others.
+    fn unowned(&self, model: &Path) -> Option<String> {
+        let found: Vec<_> =
+            DESCRIPTIONS.into_iter().filter(|name| self.repository.join(name).is_file()).collect();
+        (!found.is_empty() && !is_gguf(model)).then(|| {
+            format!(
+                "{} {} not read at the top of the repository: if it describes this model, put both into a directory {}/",
+                found.join(", "),
+                if found.len() == 1 { "is" } else { "are" },
+                model.with_extension("").display()
+            )
+        })
     }
 
     /// What lies in a directory in the place of the file `right`: the same in other letter case or with an ending that Windows

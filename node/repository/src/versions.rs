@@ -45,7 +45,8 @@ impl RepositoryVersion {
     #[must_use]
     pub fn stamp(&self) -> String {
         let Self { root, place, .. } = self;
-        Stamps::default().with_files(root, [place.as_path()].into_iter()).with_directory(root, place).digest()
+        let file = Stamps::default().with_files(root, [place.as_path()].into_iter());
+        file.with_directory(root, place, &|_| true).digest()
     }
 
     /// Changes when the files that all versions of the model share do. Reads the disk.

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use lineside_node_repository::{MODEL_BYTES_MAX, Signature, settings::ModelLimits};
+use lineside_node_repository::{MODEL_BYTES_MAX, Signature, folder_of_graph, settings::ModelLimits};
 use lineside_node_runtime::backend::Session;
 use lineside_wire::{Datatype, ModelName, Tensor, TensorSpec, bytes_elements, bytes_tensor};
 use serde::Deserialize;
@@ -62,11 +62,15 @@ pub fn check(
     else {
         return Ok(());
     };
-    let Ok(entries) = fs::read_dir(version.join(DIRECTORY)) else { return Ok(()) };
-    let name =
-        version.parent().and_then(|directory| directory.file_name()?.to_str()?.parse::<ModelName>().ok());
+    let root = fs::canonicalize(repository).unwrap_or_else(|_| repository.to_owned());
+    let name = model
+        .strip_prefix(&root)
+        .ok()
+        .and_then(|path| path.iter().next()?.to_str()?.parse::<ModelName>().ok());
     let Some(name) = name else { return Ok(()) };
-    let files = entries.flatten().map(|entry| entry.path());
+    let directories =
+        [version, folder_of_graph(&root, model)].map(|directory| fs::read_dir(directory.join(DIRECTORY)));
+    let files = directories.into_iter().flatten().flatten().flatten().map(|entry| entry.path());
     let files: BTreeSet<_> =
         files.filter(|file| file.extension().is_some_and(|ending| ending == "json")).collect();
     if files.len() > FILES_MAX {

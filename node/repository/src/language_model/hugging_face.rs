@@ -8,6 +8,7 @@ use std::{
 use serde::Deserialize;
 
 use super::{CONFIG, FolderError, GENERATION, ModelDescription, Search, TensorNames, Tokens, optional};
+use crate::export::MODULES;
 
 /// Forms of the weights, by what the file's name ends with. On a processor 4 bits are the fastest; half precision is
 /// converted at every step.
@@ -58,7 +59,8 @@ pub(super) fn describe(folder: &Path) -> Result<ModelDescription, FolderError> {
     let config: Config = optional(&path)?.ok_or_else(none)?;
     // Others find the meaning of a text, or translate it.
     let generates = |name: &String| name.ends_with("ForCausalLM") || name.ends_with("LMHeadModel");
-    if !config.architectures.iter().any(generates) {
+    // Qwen3-Embedding has such an architecture too, and Sentence Transformers' steps behind it.
+    if !config.architectures.iter().any(generates) || folder.join(MODULES).is_file() {
         return Err(none());
     }
     let graph = graph(folder).ok_or_else(|| {

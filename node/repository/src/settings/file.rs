@@ -6,13 +6,16 @@
 use std::{
     fs::{self, File},
     io::{self, Read as _},
-    path::{Component, Path, PathBuf},
+    path::{Path, PathBuf},
 };
 
 use lineside_disk::text::{self, NotText};
 use lineside_wire::ModelName;
 use serde::Deserialize as _;
-use toml::de::{DeTable, Deserializer, ValueDeserializer};
+use toml::{
+    Spanned,
+    de::{DeTable, DeValue, Deserializer, ValueDeserializer},
+};
 
 use super::{
     SettingError, Settings, TaskSchema,
@@ -152,6 +155,7 @@ impl Source {
     fn parse(&self, schema: TaskSchema) -> Result<Settings, String> {
         let mut top_keys = Vec::new();
         let parsed = DeTable::parse(&self.text).and_then(|mut document| {
+            document.get_mut().iter_mut().for_each(|(_, value)| accept_whole_floats(value, &self.text));
             let mut take = |name: &'static str| document.get_mut().remove(name);
             let sections: Vec<_> =
                 schema.iter().filter_map(|section| Some((section, take(section.name)?))).collect();
@@ -228,8 +232,26 @@ impl Source {
     }
 }
 
+/// Turns `2.0` into `2`, as programs that write settings often have one type for all numbers. A key that takes a float
+/// takes an integer too. The parser limits the depth.
+fn accept_whole_floats<'a>(value: &mut Spanned<DeValue<'a>>, text: &'a str) {
+    let written = text.get(value.span()).unwrap_or_default();
+    match value.get_mut() {
+        DeValue::Table(table) => table.iter_mut().for_each(|(_, value)| accept_whole_floats(value, text)),
+        DeValue::Array(array) => array.iter_mut().for_each(|value| accept_whole_floats(value, text)),
+        float @ DeValue::Float(_) => {
+            let whole = written.trim_end_matches('0').strip_suffix('.');
+            let whole = whole.filter(|whole| whole.replace('_', "").parse::<i64>().is_ok());
+            if let Some(Ok(integer)) = whole.map(DeValue::parse) {
+                *float = integer.into_inner();
+            }
+        }
+        DeValue::String(_) | DeValue::Integer(_) | DeValue::Boolean(_) | DeValue::Datetime(_) => {}
+    }
+}
+
 /// The model's directory, for settings that lie in it.
-fn directory_of(path: &Path) -> Option<&Path> {
+pub(super) fn directory_of(path: &Path) -> Option<&Path> {
     path.parent().filter(|parent| *parent != Path::new(""))
 }
 
@@ -243,72 +265,8 @@ fn beside(path: &Path) -> Option<PathBuf> {
     directory_of(path).map(beside_directory)
 }
 
-/// Where a model's other files lie.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Folder {
-    root: PathBuf,
-    /// The version's own directory, the model's, the settings file's.
-    places: Vec<PathBuf>,
-}
-
-impl Folder {
-    /// Of the model at `model`, whose settings file lies at `settings` within the repository.
-    ///
-    /// # Errors
-    /// The repository is gone.
-    pub fn new(repository: &Path, model: &Path, settings: &Path) -> io::Result<Self> {
-        let root = fs::canonicalize(repository)?;
-        let parent = |path: &Path| path.parent().unwrap_or(&root).to_owned();
-        // Settings beside a model's directory are those of the versions in it.
-        let directory = directory_of(settings).is_none().then(|| root.join(settings.with_extension("")));
-        // Those of one version lie in its directory, and the model's files above it.
-        let above = directory_of(settings).and_then(directory_of).map(|above| root.join(above));
-        let places = [parent(model)].into_iter().chain(directory).chain([parent(&root.join(settings))]);
-        let places = places.chain(above);
-        Ok(Self { places: places.collect(), root })
-    }
-
-    /// Reads a file that the settings name.
-    ///
-    /// # Errors
-    /// It leads out of the model's directory, is not there, is too large, or is no text.
-    pub fn read(&self, name: &str, bytes_max: u64) -> Result<String, String> {
-        let found = self.find(name, bytes_max)?;
-        found.ok_or_else(|| format!("there is no file {name} in the model's directory"))
-    }
-
-    /// The same for a file that need not be there.
-    ///
-    /// # Errors
-    /// It is there and cannot be read.
-    pub fn find(&self, name: &str, bytes_max: u64) -> Result<Option<String>, String> {
-        let text = self.find_bytes(name, bytes_max)?.map(text::read).transpose();
-        text.map_err(|error| format!("{name} {error}"))
-    }
-
-    /// Like [`Self::find`], for a binary file.
-    ///
-    /// # Errors
-    /// It is there and cannot be read.
-    pub fn find_bytes(&self, name: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, String> {
-        let path = Path::new(name);
-        let plain = path.components().all(|part| matches!(part, Component::Normal(_)));
-        if name.is_empty() || !plain {
-            return Err(format!("{name:?} leads out of the model's directory: name a file in it"));
-        }
-        for place in &self.places {
-            match bytes_inside(&self.root, &place.join(path), bytes_max) {
-                Ok(bytes) => return Ok(Some(bytes)),
-                Err(ReadError::Missing) => {}
-                Err(error) => return Err(format!("{name} {error}")),
-            }
-        }
-        Ok(None)
-    }
-}
-
 #[derive(Debug, thiserror::Error)]
-enum ReadError {
+pub(super) enum ReadError {
     #[error("is not there")]
     Missing,
     #[error("is a link out of the repository: copy the file into it")]
@@ -328,7 +286,7 @@ fn read_inside(root: &Path, path: &Path, bytes_max: u64) -> Result<String, ReadE
     Ok(text::read(bytes_inside(root, path, bytes_max)?)?)
 }
 
-fn bytes_inside(root: &Path, path: &Path, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
+pub(super) fn bytes_inside(root: &Path, path: &Path, bytes_max: u64) -> Result<Vec<u8>, ReadError> {
     let real = fs::canonicalize(path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => ReadError::Missing,
         _ => ReadError::Unreadable(error),
@@ -369,6 +327,7 @@ pub fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::settings::Folder;
 
     fn source(name: &str, text: &str) -> Source {
         Source { name: name.to_owned(), text: text.to_owned(), ..Source::default() }
@@ -384,6 +343,17 @@ mod tests {
         assert_eq!(told("predict.size"), "w.toml line 3, predict.size: x");
         assert_eq!(told("embed"), "w.toml line 1, embed: x");
         assert_eq!(told("predict.verdict.ok"), "w.toml line 7, predict.verdict.ok: x");
+    }
+
+    #[test]
+    fn whole_number_may_be_written_as_a_float() {
+        let parse = |text| source("w.toml", text).parse(&[]);
+        let floats = "versions = [1.0, 10.00]\n[instances]\ncount = 2.0\n[limits]\nelements_max = 1_000.0\n";
+        let integers = "versions = [1, 10]\n[instances]\ncount = 2\n[limits]\nelements_max = 1000\n";
+        assert_eq!(parse(floats).unwrap(), parse(integers).unwrap());
+        for wrong in ["copies = 2.5", "copies = 2.50", "copies = 2.5e0", "copies = -1.0", "copies = inf"] {
+            assert!(parse(wrong).unwrap_err().starts_with("w.toml line 1, copies: invalid"), "{wrong}");
+        }
     }
 
     #[test]

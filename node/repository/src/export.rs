@@ -1,0 +1,232 @@
+//! The folder of an ONNX model as it was exported or downloaded: where its graph is, and which files belong to it.
+//!
+//! ```text
+//! model.onnx, or one *.onnx of any name     with its files beside it
+//! onnx/model.onnx                           with its files one level up: a download from Hugging Face
+//! weights/onnx/model.onnx                   anomalib
+//! ```
+//!
+//! Other members get every such folder in the first form, so it has one manifest and one signature wherever it lies.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use crate::{
+    Files, MODEL_FILE, SETTINGS_FILES,
+    foreign::{Foreign, is_gguf, is_model},
+    gguf,
+    language_model::{defect_in, graph_in},
+    name_in,
+};
+
+/// Where graphs lie within a folder, in the order of preference.
+const GRAPH_DIRECTORIES: [&str; 3] = ["", "onnx", "weights/onnx"];
+
+/// Most entries of a directory that are searched for graphs: a directory given by mistake must not stall a scan.
+const ENTRIES_MAX: usize = 4096;
+
+/// Most graphs that a message names.
+const NAMED_MAX: usize = 8;
+
+const CONFIG: &str = "config.json";
+
+/// Lists the steps of a model of Sentence Transformers.
+pub(crate) const MODULES: &str = "modules.json";
+
+/// Files whose names are the same for all models, and which describe exactly one.
+pub(crate) const DESCRIPTIONS: [&str; 4] =
+    [CONFIG, "preprocessor_config.json", MODULES, "config_sentence_transformers.json"];
+
+/// A folder with one ONNX graph to serve.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Export {
+    /// Within the folder.
+    pub(crate) graph: PathBuf,
+    /// The graphs that are not served.
+    others: Vec<PathBuf>,
+    /// Whether transformers wrote the folder. Otherwise a `.safetensors` file may hold the graph's own weights.
+    has_config: bool,
+}
+
+impl Export {
+    /// Finds the graph of a folder. `None` where it has none, or holds a language model. `shown` names it in messages.
+    ///
+    /// # Errors
+    /// It has several graphs and none is `model.onnx`, or the model was never exported.
+    pub(crate) fn find(folder: &Path, shown: &Path) -> Result<Option<Self>, String> {
+        if graph_in(folder).is_some() || gguf::file_in(folder).is_some() || defect_in(folder).is_some() {
+            return Ok(None);
+        }
+        let has_config = folder.join(CONFIG).is_file();
+        let graphs: Vec<_> = GRAPH_DIRECTORIES.iter().flat_map(|within| graphs(folder, within)).collect();
+        let is_usual = |graph: &&PathBuf| name_of(graph).eq_ignore_ascii_case(MODEL_FILE);
+        let shown = shown.display();
+        match (graphs.iter().find(is_usual), &graphs[..]) {
+            (Some(graph), _) | (None, [graph]) => {
+                let others = graphs.iter().filter(|other| *other != graph).cloned().collect();
+                Ok(Some(Self { graph: graph.clone(), others, has_config }))
+            }
+            (None, []) if has_config && names(folder).iter().any(|name| is_checkpoint(name)) => Err(format!(
+                "{shown} has PyTorch weights and no ONNX file: export it with `optimum-cli export onnx --model \
+                 {shown} --task TASK NEW-FOLDER`, where TASK is one like image-classification or feature-extraction"
+            )),
+            (None, []) => Ok(None),
+            (None, _) => Err(format!("{shown} {}", ambiguity(&graphs))),
+        }
+    }
+
+    /// Like [`Self::find`], for the version at `place` in a repository. `None` also for a numbered directory with
+    /// `model.onnx`: all of its files count, because released members hash and sign all of them.
+    pub(crate) fn of_version(root: &Path, place: &Path) -> Result<Option<Self>, String> {
+        let folder = root.join(place);
+        let is_numbered = place.components().count() > 1;
+        if !folder.is_dir() || (is_numbered && fs::symlink_metadata(folder.join(name_in(&folder))).is_ok()) {
+            return Ok(None);
+        }
+        Self::find(&folder, place)
+    }
+
+    /// Whether a file or directory of the folder belongs to the model: not other graphs, nor other frameworks' weights.
+    pub(crate) fn includes(&self, path: &Path) -> bool {
+        let name = name_of(path);
+        let directory = path.parent().unwrap_or(Path::new(""));
+        let is_top = directory == Path::new("");
+        if self.graph.starts_with(path) {
+            return true;
+        }
+        // anomalib puts its results and each format of its weights beside `onnx/`.
+        if self.graph.starts_with("weights")
+            && (directory == Path::new("weights") || path == Path::new("images"))
+        {
+            return false;
+        }
+        // The modules of Sentence Transformers have weights of their own.
+        if !is_top && directory != self.graph_directory() {
+            return true;
+        }
+        // Settings are not read there, and must not come into effect on other members.
+        let is_unread = !is_top && SETTINGS_FILES.contains(&&*name);
+        let is_foreign = match Foreign::by_name(&name) {
+            Some((_, Foreign::SafeTensors)) => self.has_config,
+            Some(_) => true,
+            None => {
+                is_checkpoint(&name)
+                    || matches!(
+                        &*name,
+                        "onnx" | "openvino" | "coreml" | "flax_model.msgpack" | "rust_model.ot"
+                    )
+            }
+        };
+        !is_unread && !is_foreign && !self.is_of_other_graph(path, &name)
+    }
+
+    /// `model_O3.onnx`, and its weights in `model_O3.onnx_data`.
+    fn is_of_other_graph(&self, path: &Path, name: &str) -> bool {
+        let graph = name.find(".onnx").map(|at| path.with_file_name(&name[..at + ".onnx".len()]));
+        is_model(name) || graph.is_some_and(|graph| self.others.contains(&graph))
+    }
+
+    /// Gives files, by their shared paths, those of the first form: what lies beside the graph moves up, and replaces a
+    /// file of the same name there, which is not read.
+    pub(crate) fn flatten(&self, files: &mut BTreeMap<String, PathBuf>) {
+        let graph = format!("version/{}", self.graph.display());
+        let directory = &graph[..graph.len() - name_of(&self.graph).len()];
+        let (beside, rest) =
+            std::mem::take(files).into_iter().partition(|(path, _)| path.starts_with(directory));
+        *files = rest;
+        for (path, file) in beside {
+            let name = if path == graph { MODEL_FILE } else { &path[directory.len()..] };
+            files.insert(format!("version/{name}"), file);
+        }
+    }
+
+    fn graph_directory(&self) -> &Path {
+        self.graph.parent().unwrap_or(Path::new(""))
+    }
+}
+
+impl Files {
+    /// Checks that the files with the graph's weights belong to the version, so that they are signed and travel with it.
+    ///
+    /// # Errors
+    /// One is taken for the file of another graph or framework.
+    pub fn check_weights(&self, weights: &[PathBuf]) -> Result<(), String> {
+        let folder = folder_of_graph(&self.repository, &self.model);
+        let place = folder.strip_prefix(&self.repository).ok();
+        let place = place.filter(|_| !weights.is_empty() && folder != self.repository);
+        let Some(Ok(Some(export))) = place.map(|place| Export::of_version(&self.repository, place)) else {
+            return Ok(());
+        };
+        let is_included = |file: &&PathBuf| {
+            export.graph_directory().join(file).ancestors().all(|path| export.includes(path))
+        };
+        weights.iter().find(|file| !is_included(file)).map_or(Ok(()), |file| {
+            Err(format!(
+                "its weights are in {}, which is taken for a file of another model and is not copied to other nodes: \
+                 put the graph as {MODEL_FILE} into a numbered directory, with its weights and other files beside it",
+                file.display()
+            ))
+        })
+    }
+}
+
+/// The folder that a graph belongs to: the one above `onnx/`, or its own directory. Never `root` for a graph below it.
+pub fn folder_of_graph<'a>(root: &Path, graph: &'a Path) -> &'a Path {
+    let directory = graph.parent().unwrap_or(graph);
+    let above = GRAPH_DIRECTORIES.iter().rev().filter(|within| directory.ends_with(within));
+    let mut above = above.filter_map(|within| directory.ancestors().nth(Path::new(within).iter().count()));
+    above.find(|folder| folder.starts_with(root) && *folder != root).unwrap_or(directory)
+}
+
+/// Whether a directory is a step of Sentence Transformers, like `1_Pooling`, and so no version.
+pub(crate) fn is_module(name: &str) -> bool {
+    name.split_once('_').is_some_and(|(index, class)| {
+        index.parse::<u8>().is_ok() && class.starts_with(|first: char| first.is_ascii_uppercase())
+    })
+}
+
+/// Weights as transformers saves them, whole or in shards.
+fn is_checkpoint(name: &str) -> bool {
+    name.starts_with("pytorch_model") || (name.starts_with("model") && name.contains(".safetensors"))
+}
+
+/// Why none of several graphs is chosen, to follow the folder's name.
+fn ambiguity(graphs: &[PathBuf]) -> String {
+    let has = |start: &str| graphs.iter().any(|graph| name_of(graph).starts_with(start));
+    if has("encoder_model") && has("decoder") {
+        return "holds an encoder-decoder model (encoder_model.onnx and a decoder), as for speech recognition or \
+                translation, which is not supported: to run a graph on raw tensors, serve its file as a model of its own"
+            .to_owned();
+    }
+    let named: Vec<_> = graphs.iter().take(NAMED_MAX).map(|graph| graph.display().to_string()).collect();
+    format!(
+        "holds {} models ({}{}) and no {MODEL_FILE}: rename the one to serve to {MODEL_FILE}, or push that file",
+        graphs.len(),
+        named.join(", "),
+        if graphs.len() > NAMED_MAX { " and more" } else { "" }
+    )
+}
+
+fn graphs(folder: &Path, within: &str) -> Vec<PathBuf> {
+    let names = names(&folder.join(within)).into_iter().filter(|name| is_model(name) && !is_gguf(name));
+    names.map(|name| Path::new(within).join(name)).collect()
+}
+
+/// The names in a directory that are not hidden, sorted.
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten().take(ENTRIES_MAX);
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    let mut names: Vec<_> = names.filter(|name| !name.starts_with('.')).collect();
+    names.sort();
+    names
+}
+
+fn name_of(path: &Path) -> std::borrow::Cow<'_, str> {
+    path.file_name().unwrap_or_default().to_string_lossy()
+}
+
+#[cfg(test)]
+mod tests;

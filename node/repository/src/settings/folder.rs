@@ -1,0 +1,94 @@
+//! Finds the files beside a model that its tasks read: labels, a tokenizer, the configuration of its maker's library.
+
+use std::{
+    fs, io,
+    path::{Component, Path, PathBuf},
+};
+
+use lineside_disk::text;
+
+use super::{
+    Settings,
+    file::{ReadError, bytes_inside, directory_of},
+};
+use crate::{Files, files_of, folder_of_graph, is_unowned};
+
+/// Where a model's other files lie.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Folder {
+    root: PathBuf,
+    /// The graph's directory, the version's, the model's, the settings file's.
+    places: Vec<PathBuf>,
+    /// The only files that are read where other models lie too; `None` reads all.
+    listed: Option<Vec<String>>,
+}
+
+impl Folder {
+    /// Of a version with these settings. The top of the repository is shared with other models, so only the files that
+    /// the settings list are read there: those are also the ones that are watched, signed and copied to other nodes.
+    ///
+    /// # Errors
+    /// The repository is gone.
+    pub fn of(files: &Files, settings: &Settings) -> io::Result<Self> {
+        let mut listed = files_of(settings);
+        listed.retain(|name| !is_unowned(Path::new(name)));
+        Ok(Self { listed: Some(listed), ..Self::new(&files.repository, &files.model, &files.settings)? })
+    }
+
+    /// Of the model at `model`, whose settings file lies at `settings` within the repository.
+    ///
+    /// # Errors
+    /// The repository is gone.
+    pub fn new(repository: &Path, model: &Path, settings: &Path) -> io::Result<Self> {
+        let root = fs::canonicalize(repository)?;
+        let parent = |path: &Path| path.parent().unwrap_or(&root).to_owned();
+        // Settings beside a model's directory are those of the versions in it.
+        let directory = directory_of(settings).is_none().then(|| root.join(settings.with_extension("")));
+        // Those of one version lie in its directory, and the model's files above it.
+        let above = directory_of(settings).and_then(directory_of).map(|above| root.join(above));
+        let own = [parent(model), folder_of_graph(&root, model).to_owned()];
+        let places = own.into_iter().chain(directory).chain([parent(&root.join(settings))]).chain(above);
+        Ok(Self { places: places.collect(), root, listed: None })
+    }
+
+    /// Reads a file that the settings name.
+    ///
+    /// # Errors
+    /// It leads out of the model's directory, is not there, is too large, or is no text.
+    pub fn read(&self, name: &str, bytes_max: u64) -> Result<String, String> {
+        let found = self.find(name, bytes_max)?;
+        found.ok_or_else(|| format!("there is no file {name} in the model's directory"))
+    }
+
+    /// The same for a file that need not be there.
+    ///
+    /// # Errors
+    /// It is there and cannot be read.
+    pub fn find(&self, name: &str, bytes_max: u64) -> Result<Option<String>, String> {
+        let text = self.find_bytes(name, bytes_max)?.map(text::read).transpose();
+        text.map_err(|error| format!("{name} {error}"))
+    }
+
+    /// Like [`Self::find`], for a binary file.
+    ///
+    /// # Errors
+    /// It is there and cannot be read.
+    pub fn find_bytes(&self, name: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, String> {
+        let path = Path::new(name);
+        let plain = path.components().all(|part| matches!(part, Component::Normal(_)));
+        if name.is_empty() || !plain {
+            return Err(format!("{name:?} leads out of the model's directory: name a file in it"));
+        }
+        let is_listed = self.listed.as_ref().is_none_or(|listed| listed.iter().any(|file| file == name));
+        let is_single_file = self.places.first() == Some(&self.root);
+        for place in self.places.iter().filter(|place| is_listed || !(is_single_file || **place == self.root))
+        {
+            match bytes_inside(&self.root, &place.join(path), bytes_max) {
+                Ok(bytes) => return Ok(Some(bytes)),
+                Err(ReadError::Missing) => {}
+                Err(error) => return Err(format!("{name} {error}")),
+            }
+        }
+        Ok(None)
+    }
+}
