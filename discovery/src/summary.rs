@@ -59,7 +59,7 @@ pub(crate) struct MemberSummary {
     pub(crate) trust: TrustStamp,
     /// Of the models that it shares: see `shared_digest`. 0 where it shares none, or is of an earlier release.
     pub(crate) shared: u64,
-    /// Digest of [`MemberState::extensions`]; 0 where there are none.
+    /// Digest of [`MemberState::extensions`] and of the models' tasks; 0 where there are none.
     pub(crate) extensions: u64,
 }
 
@@ -248,11 +248,12 @@ impl foca::BroadcastHandler<Identity> for SummaryHandler {
 pub(crate) fn digests(state: &MemberState) -> [u64; 3] {
     // A digest of their own: a member that cannot read the extensions would never arrive at one that covers them, and
     // would fetch the state again and again.
-    let extensions = state.extensions().map_or(0, |bytes| {
-        let mut digest = Fnv::new();
-        digest.bytes(&bytes);
-        digest.0
-    });
+    let mut digest = Fnv::new();
+    digest.bytes(&state.extensions().unwrap_or_default());
+    for model in &state.models {
+        digest.tasks(model);
+    }
+    let extensions = if digest.0 == Fnv::new().0 { 0 } else { digest.0 };
     [state_digest(state), shared_digest(state), extensions]
 }
 
@@ -340,6 +341,23 @@ impl Fnv {
         }
     }
 
+    /// What released members do not read of a model; nothing where it has none of that.
+    fn tasks(&mut self, model: &ModelInfo) {
+        let engine = model.engine.as_ref();
+        let Some(engine) =
+            engine.filter(|engine| !engine.tasks.is_empty() || !engine.task_rejection.is_empty())
+        else {
+            return;
+        };
+        self.text(model.name.as_str());
+        self.text(&engine.task_rejection);
+        for task in &engine.tasks {
+            let settings =
+                task.settings.iter().flat_map(|setting| [&setting.key, &setting.value, &setting.origin]);
+            [&task.section, &task.kind].into_iter().chain(settings).for_each(|text| self.text(text));
+        }
+    }
+
     /// How a node runs a model. The warnings of a load change with the rest of it, or with the model's reason, and so does its
     /// isolation: whoever does not know a field finds another number, and asks again and again.
     fn engine(&mut self, engine: &EngineInfo) {
@@ -375,7 +393,7 @@ impl Fnv {
 
 #[cfg(test)]
 mod tests {
-    use lineside_wire::{ModelState, ModelVersion, SharedModels, Task, VersionPolicy};
+    use lineside_wire::{ModelState, ModelVersion, SharedModels, Task, TaskInfo, VersionPolicy};
     use proptest::prelude::*;
 
     use super::*;
@@ -522,6 +540,19 @@ mod tests {
         assert_eq!(shared_digest(&state), 0);
         assert_ne!(shared_digest(&sharing), 0);
         assert_eq!(summary(WELD, 1, 1).encode().len(), SUMMARY_BYTES);
+    }
+
+    #[test]
+    fn tasks_change_only_the_digest_that_released_members_do_not_read() {
+        let with = |sections: &[&str]| {
+            let task = |section: &&str| TaskInfo { section: (*section).to_owned(), ..TaskInfo::default() };
+            let engine = EngineInfo { tasks: sections.iter().map(task).collect(), ..EngineInfo::default() };
+            let models = vec![ModelInfo { engine: Some(Box::new(engine)), ..model("weld") }];
+            digests(&MemberState { models, ..state_of(2, 1) })
+        };
+        let [none, table, rerank] = [&[][..], &[TaskInfo::TABLE], &[TaskInfo::RERANK]].map(with);
+        assert!(none[..2] == table[..2] && table[..2] == rerank[..2]);
+        assert!(none[2] == 0 && table[2] != 0 && table[2] != rerank[2]);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::{
 
 use serde::Serialize;
 
-use crate::{EngineInfo, MemberState, MembersResult, ModelInfo, SharedModels};
+use crate::{EngineInfo, MemberState, MembersResult, ModelInfo, SharedModels, TaskInfo};
 
 /// Most bytes of a list of models in a request, whose document ends at 64 KiB: a greeting has one.
 pub const REQUEST_LIST_BYTES_MAX: usize = 48 << 10;
@@ -24,9 +24,19 @@ const REASON_CHARS_MAX: usize = 160;
 /// Shortens a list of models to so many bytes: first what is said of the last ones, then the last ones themselves. Gives
 /// whether all of it is left.
 pub fn shorten_models(models: &mut Vec<ModelInfo>, bytes_max: usize) -> bool {
-    let sizes: Vec<usize> = models.iter().map(document_bytes).collect();
+    let mut sizes: Vec<usize> = models.iter().map(document_bytes).collect();
     if sizes.iter().sum::<usize>() <= bytes_max {
         return true;
+    }
+    // Only people read the settings of tasks, and they are most of a model's bytes: the last ones go first.
+    let mut excess = sizes.iter().sum::<usize>() - bytes_max;
+    for (model, size) in models.iter_mut().zip(&mut sizes).rev() {
+        drop_task_settings(model);
+        let before = std::mem::replace(size, document_bytes(model));
+        excess = excess.saturating_sub(before - *size);
+        if excess == 0 {
+            return false;
+        }
     }
     let heads: Vec<ModelInfo> = models.iter().map(head).collect();
     let head_sizes: Vec<usize> = heads.iter().map(document_bytes).collect();
@@ -74,6 +84,12 @@ pub fn shorten_members(list: &mut MembersResult, bytes_max: usize) {
         return;
     }
     for member in list.members.iter_mut().filter_map(|row| row.member.as_mut()) {
+        member.models.iter_mut().for_each(drop_task_settings);
+    }
+    if document_bytes(list) <= bytes_max {
+        return;
+    }
+    for member in list.members.iter_mut().filter_map(|row| row.member.as_mut()) {
         member.models.iter_mut().for_each(|model| *model = head(model));
     }
     let all = document_bytes(list);
@@ -90,14 +106,28 @@ pub fn shorten_members(list: &mut MembersResult, bytes_max: usize) {
     }
 }
 
+fn drop_task_settings(model: &mut ModelInfo) {
+    for task in model.engine.iter_mut().flat_map(|engine| &mut engine.tasks) {
+        task.settings = Vec::new();
+    }
+}
+
 /// What callers go by.
 fn head(model: &ModelInfo) -> ModelInfo {
     let engine = model.engine.as_ref().filter(|engine| {
-        let EngineInfo { on_demand, stateful, isolation, text, rollout, .. } = engine.as_ref();
-        *on_demand || *stateful || isolation.is_some() || text.is_some() || rollout.is_some()
+        let EngineInfo { on_demand, stateful, isolation, text, rollout, tasks, .. } = engine.as_ref();
+        // These two follow from the model's tasks on the wire.
+        let is_shared =
+            |task: &TaskInfo| ![TaskInfo::PREDICT, TaskInfo::EMBED].contains(&task.section.as_str());
+        tasks.iter().any(is_shared)
+            || *on_demand
+            || *stateful
+            || isolation.is_some()
+            || text.is_some()
+            || rollout.is_some()
     });
     let engine = engine.map(|engine| {
-        let EngineInfo { on_demand, stateful, isolation, sha256, text, rollout, .. } =
+        let EngineInfo { on_demand, stateful, isolation, sha256, text, rollout, tasks, .. } =
             engine.as_ref().clone();
         // Other nodes isolate the same files.
         let sha256 = if isolation.is_some() { sha256 } else { String::new() };
@@ -108,6 +138,11 @@ fn head(model: &ModelInfo) -> ModelInfo {
             sha256,
             text,
             rollout,
+            // Gateways route by the section.
+            tasks: tasks
+                .into_iter()
+                .map(|task| TaskInfo { section: task.section, ..TaskInfo::default() })
+                .collect(),
             ..EngineInfo::default()
         })
     });
@@ -185,6 +220,30 @@ mod tests {
         let result = ModelsResult { models };
         let frame = EncodedFrame::response(RequestId(1), &result, None, PayloadBuilder::new());
         assert!(frame.len() < 50 << 10, "{}", frame.len());
+    }
+
+    #[test]
+    fn settings_of_tasks_go_first_and_their_sections_stay() {
+        let setting = crate::EffectiveSetting { value: "x".repeat(100), ..Default::default() };
+        let task = TaskInfo {
+            section: TaskInfo::TABLE.to_owned(),
+            kind: "x".repeat(20),
+            settings: vec![setting; 30],
+        };
+        let engine = Some(Box::new(EngineInfo { tasks: vec![task], ..EngineInfo::default() }));
+        let all: Vec<_> =
+            (0..1024).map(|number| ModelInfo { engine: engine.clone(), ..model(number) }).collect();
+        let task = |model: &ModelInfo| model.engine.as_ref().unwrap().tasks[0].clone();
+
+        let mut models = all.clone();
+        assert!(!shorten_models(&mut models, ANSWER_LIST_BYTES_MAX));
+        assert!(document_bytes(&models) <= ANSWER_LIST_BYTES_MAX + 3 && models.len() == 1024);
+        assert!(models[..150] == all[..150] && task(&models[1023]).settings.is_empty());
+        assert!(models.iter().all(|model| !model.inputs.is_empty()));
+
+        shorten_models(&mut models, REQUEST_LIST_BYTES_MAX);
+        assert!(document_bytes(&models) <= REQUEST_LIST_BYTES_MAX + 3 && models.len() > 100);
+        assert!(models.iter().all(|model| task(model).section == TaskInfo::TABLE));
     }
 
     /// A list of 256 members with as many models each, whose names are so long.
