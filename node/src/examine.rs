@@ -13,8 +13,9 @@ use std::{
 
 use lineside_node_repository as repository;
 use lineside_node_repository::{
-    Files, RefusedEntry, VersionId,
+    Files, RefusedEntry, Signature, VersionId,
     gguf::GgufFacts,
+    language_model::folder_of,
     policy, scan,
     settings::{Settings, Source},
 };
@@ -22,11 +23,11 @@ use lineside_node_runtime::{
     backend::{Backend, OnnxRuntime},
     validation::ValidationConfig,
 };
-use lineside_node_tasks::{effective_settings, schema};
-use lineside_wire::{EngineInfo, ModelName, ModelVersion, TensorSpec};
+use lineside_node_tasks::{Tasks, check_sections, effective_settings, schema};
+use lineside_wire::{EngineInfo, ModelName, ModelVersion, TaskInfo, TensorSpec};
 use serde::Serialize;
 
-use crate::opening::ModelOpener;
+use crate::opening::{ModelOpener, ScannedVersion};
 
 /// How models are opened, to see whether they run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,6 +100,12 @@ pub struct ExaminedVersion {
     pub inputs: Vec<TensorSpec>,
     /// Its outputs, likewise.
     pub outputs: Vec<TensorSpec>,
+    /// Its tasks: as a node finds them where it was opened, else as far as its files tell.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tasks: Vec<TaskInfo>,
+    /// Why it serves raw tensors only, and what changes that.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub task_rejection: String,
 }
 
 /// What a node would make of a version.
@@ -268,7 +275,7 @@ fn model(
 
 fn read(root: &Path, place: &Path) -> Result<(Source, Settings), String> {
     let (source, settings) = Source::read(root, place, schema())?;
-    settings.check(None).map_err(|wrong| source.tell(&wrong))?;
+    settings.check(None).and_then(|()| check_sections(&settings)).map_err(|wrong| source.tell(&wrong))?;
     Ok((source, settings))
 }
 
@@ -308,6 +315,8 @@ fn unavailable(version: ModelVersion, reason: String) -> ExaminedVersion {
         engine: None,
         inputs: Vec::new(),
         outputs: Vec::new(),
+        tasks: Vec::new(),
+        task_rejection: String::new(),
     }
 }
 
@@ -326,6 +335,13 @@ fn one(
         Ok(scanned) => scanned,
         Err(rejected) => return unavailable(number, rejected.to_string()),
     };
+    if let Err(reason) = files.check_weights(&scanned.external) {
+        return unavailable(number, reason);
+    }
+    let tasks = (is_chosen && opener.is_none())
+        .then(|| declared_tasks(files, &scanned))
+        .flatten()
+        .unwrap_or_default();
     let facts = FileFacts {
         sha256: scanned.sha256,
         bytes: scanned.bytes,
@@ -342,17 +358,34 @@ fn one(
         engine: None,
         inputs: Vec::new(),
         outputs: Vec::new(),
+        tasks: tasks.info(),
+        task_rejection: tasks.rejection().to_owned(),
     };
     let Some(opener) = opener.filter(|_| is_chosen) else { return version };
     match opener.open(files) {
         Ok(ready) => {
             version.inputs = ready.signature.inputs;
             version.outputs = ready.signature.outputs;
+            version.tasks.clone_from(&ready.info.tasks);
+            version.task_rejection.clone_from(&ready.info.task_rejection);
             version.engine = Some(ready.info);
         }
         Err(reason) => (version.outlook, version.reason) = (Outlook::Unavailable, Some(reason)),
     }
     version
+}
+
+/// The tasks that follow from the tensors which the graph declares. ONNX Runtime may infer more of them, so settings that do
+/// not fit these are no finding.
+fn declared_tasks(files: &Files, graph: &scan::ScannedModel) -> Option<Tasks> {
+    if graph.gguf.is_some() || folder_of(&files.model).is_some() {
+        return None;
+    }
+    let (source, settings) = read(&files.repository, &files.settings).ok()?;
+    let signature = Signature::declared_in(&files.model).filter(|_| settings.sequence.is_none())?;
+    let version =
+        ScannedVersion { repository: &files.repository, files, source: &source, settings: &settings, graph };
+    version.tasks(&signature, None).ok().map(|(tasks, _)| tasks)
 }
 
 #[cfg(test)]

@@ -101,7 +101,7 @@ pub use isolation::{IsolationConfig, isolated};
 pub use lineside_node_generation::SchemaValidator;
 pub use lineside_node_repository::{
     ClusterModels, LocalVersion, REMOVED, RefusedEntry, Replica, RepositoryVersion, VersionFiles,
-    WithheldVersion, gguf::GgufFacts, load_check::LoadCheck, received_path,
+    WithheldVersion, folder_of_graph, gguf::GgufFacts, load_check::LoadCheck, received_path,
 };
 pub use lineside_node_runtime::{library as runtime, threads::yield_to_the_network};
 pub use lineside_node_tasks::sample_settings;

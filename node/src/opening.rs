@@ -8,6 +8,7 @@
 //! Whatever fails gives a sentence for the person who put the model there, and changes nothing else.
 
 mod language_model;
+mod tasks;
 
 use std::{
     collections::BTreeMap,
@@ -26,17 +27,18 @@ use lineside_node_repository::{
     load_check::{CHANGED, CheckedFiles, OpenAttempt},
     policy,
     scan::ScannedModel,
-    settings::{DeclaredTensors, Folder, Settings, Source},
+    settings::{DeclaredTensors, Settings, Source},
 };
 use lineside_node_runtime::{
     backend::{Backend, Options, Session, forget_cached, guarded},
     measure::{self, Decision},
     validation::{ValidationConfig, ValidationResult, ValidationTarget, validate},
 };
-use lineside_node_tasks::{Tasks, golden, imply_task, schema};
+use lineside_node_tasks::{Tasks, golden, schema};
 use lineside_wire::{BatchingInfo, DeclaredInfo, EngineInfo};
 use tracing::debug;
 
+pub(crate) use self::tasks::ScannedVersion;
 use crate::{batcher::Rules, cache::ResponseCache, sequence::Sequences};
 
 /// How often a version is opened whose files are changed each time between their check and their use.
@@ -87,6 +89,7 @@ impl ModelOpener {
             settings.check(None).map_err(|wrong| source.tell(&wrong))?;
             let scanned =
                 self.engine.scan(&files.model, &settings.limits).map_err(|error| error.to_string())?;
+            files.check_weights(&scanned.external)?;
             let opened = self.open_scanned(files, settings, &source, &scanned);
             // Also `false` where a process of its own has found a change, and had them checked again.
             let is_as_checked = begun.as_ref().map_or(Ok(true), OpenAttempt::is_as_checked);
@@ -106,7 +109,7 @@ impl ModelOpener {
     fn open_scanned(
         &self,
         files: &Files,
-        mut settings: Settings,
+        settings: Settings,
         source: &Source,
         scanned: &ScannedModel,
     ) -> Result<ReadyVersion, String> {
@@ -126,26 +129,21 @@ impl ModelOpener {
         let signature = sessions.first().map(|session| session.signature().clone()).unwrap_or_default();
         settings.check(Some(&signature)).map_err(|wrong| source.tell(&wrong))?;
 
-        let folder = Folder::new(&files.repository, &files.model, &files.settings)
-            .map_err(|error| format!("the repository cannot be read: {error}"))?;
         let sequences = Sequences::new(&settings, &signature, &scanned.sha256);
         let sequences = sequences.map_err(|wrong| source.tell(&wrong))?;
         let visible = sequences.as_ref().map(|sequences| sequences.visible(&signature));
         let visible = visible.as_ref().unwrap_or(&signature);
-        let implied = imply_task(&mut settings, visible, &folder, scanned);
-        let mut tasks = guarded(|| Tasks::new(&settings, visible, &folder, scanned))?;
-        // What nobody asked for keeps no model from serving its tensors.
-        if let (Some(inputs), Err(wrong)) = (implied, &tasks) {
-            opened.warnings.push(format!("it takes no {inputs}, though its file says so: {}", wrong.reason));
-            settings.tasks.clear();
-            tasks = guarded(|| Tasks::new(&settings, visible, &folder, scanned))?;
-        }
-        let mut tasks = tasks.map_err(|wrong| source.tell(&wrong))?;
         self.warm_up(&mut sessions, &settings);
-        if let Some(session) = sessions.first_mut().filter(|_| self.engine.warms_up()) {
-            let noticed = guarded(|| tasks.probe(session.as_mut()))?.map_err(|wrong| source.tell(&wrong))?;
-            opened.warnings.extend(noticed);
-        }
+        let version = ScannedVersion {
+            repository: &self.repository,
+            files,
+            source,
+            settings: &settings,
+            graph: scanned,
+        };
+        let session = sessions.first_mut().filter(|_| self.engine.warms_up());
+        let (tasks, noticed) = version.tasks(visible, session.map(|session| session.as_mut() as _))?;
+        opened.warnings.extend(noticed);
         if let Some(session) = sessions.first_mut() {
             guarded(|| golden::check(&files.repository, &files.model, &signature, session.as_mut()))??;
         }
@@ -159,7 +157,7 @@ impl ModelOpener {
         let memory_bytes = memory(&tried, scanned.bytes, count);
         let tried = ValidationResult { memory_bytes, ..tried };
         let info = info(&settings, scanned, &tried, &decision, &rules, &opened.provider, warnings);
-        let info = EngineInfo { tasks: tasks.info(), ..info };
+        let info = EngineInfo { tasks: tasks.info(), task_rejection: tasks.rejection().to_owned(), ..info };
         let cache = ResponseCache::new(&settings.cache);
         let run_time = tried.measured.timings.first().map(|(_, ns)| Duration::from_nanos(*ns));
         Ok(ReadyVersion {

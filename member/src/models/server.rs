@@ -295,19 +295,20 @@ impl PieceServer {
             self.node.validate(partial.repository().to_owned(), name.clone(), partial.copy.version).await?;
         let why = match (loaded, before) {
             (Err(reason), _) => format!("it does not load: {reason}"),
-            (Ok(new), Some((version, old))) if !old.0.is_subset(&new.0) => {
-                let lost: Vec<_> = old.0.difference(&new.0).copied().collect();
-                format!("it would lose the task {}, which version {version} has", lost.join(" and "))
+            (Ok(new), Some((version, old))) => {
+                let Some(lost) = new.lost_since(&old) else { return Ok(()) };
+                let cause = new.rejection().map(|cause| format!(" ({cause})")).unwrap_or_default();
+                format!("it would lose the task {lost}, which version {version} has{cause}")
             }
-            (Ok(_), _) => return Ok(()),
+            (Ok(_), None) => return Ok(()),
         };
         // Its number is free for the next push.
         self.offered().remove(&partial.copy.manifest);
         let partial = partial.clone();
         drop(super::on_thread(move || partial.abandon()).await);
         let text = format!(
-            "{why}. Push a directory with a model.toml that fits it, or push it all the same with --force (by HTTP: \
-             ?force=true)"
+            "{why}. Push its whole folder, or a directory with a model.toml that fits it, or push it all the same with \
+             --force (by HTTP: ?force=true)"
         );
         Err(Fault::new(FaultCode::InvalidRequest, text))
     }

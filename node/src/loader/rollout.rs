@@ -59,7 +59,7 @@ impl Loader {
         let is_named = matches!(scan.policy(&id.name), Some(Versions::Only(_)));
         let files = stamps.digest();
         let content = Sha256::of(
-            format!("{}\n{}", model.info.sha256, model.tasks.effective_settings(&model.settings)).as_bytes(),
+            format!("{}\n{}", model.info.sha256, model.tasks.identity(&model.settings)).as_bytes(),
         );
         let is_wanted = can && !is_named && !steps.as_slice().is_empty();
         match from.filter(|_| is_wanted && !rollouts.has_proved(id, &files, &content)) {

@@ -5,23 +5,48 @@ use std::{collections::BTreeSet, path::Path};
 use lineside_node_repository as repository;
 use lineside_node_repository::{Files, VersionId};
 use lineside_node_runtime::backend::guarded;
-use lineside_wire::{ModelInfo, Task};
+use lineside_wire::{EngineInfo, ModelInfo, Task};
 
 use super::Loader;
 
-/// The tasks of a version beyond inference on its own tensors, by name.
+/// The tasks of a version beyond inference on its own tensors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Capabilities(pub BTreeSet<&'static str>);
+pub struct Capabilities {
+    /// By the names of their sections in `model.toml`.
+    sections: BTreeSet<String>,
+    /// Why it has none, where its files ask for one.
+    rejection: Option<String>,
+}
 
 impl Capabilities {
     /// Those of a listed version.
     #[must_use]
     pub fn of(model: &ModelInfo) -> Self {
-        Self::new(&model.tasks, model.engine.as_ref().is_some_and(|engine| engine.text.is_some()))
+        Self::new(&model.tasks, model.engine.as_deref().unwrap_or(&EngineInfo::default()))
     }
 
-    fn new(tasks: &[Task], generates: bool) -> Self {
-        Self(tasks.iter().map(|task| task.as_str()).chain(generates.then_some("generate")).collect())
+    fn new(tasks: &[Task], engine: &EngineInfo) -> Self {
+        // Released members and shortened lists name no sections: each task then has the section of its own name.
+        let sections: Vec<_> = match &engine.tasks[..] {
+            [] => tasks.iter().map(|task| task.as_str()).collect(),
+            listed => listed.iter().map(|task| task.section.as_str()).collect(),
+        };
+        let sections = sections.into_iter().chain(engine.text.is_some().then_some("generate"));
+        let rejection = engine.warnings.iter().find(|warning| **warning == engine.task_rejection).cloned();
+        Self { sections: sections.map(str::to_owned).collect(), rejection }
+    }
+
+    /// The tasks of `before` that this version lacks, for a message; `None` where it has them all.
+    #[must_use]
+    pub fn lost_since(&self, before: &Self) -> Option<String> {
+        let lost: Vec<_> = before.sections.difference(&self.sections).map(String::as_str).collect();
+        (!lost.is_empty()).then(|| lost.join(" and "))
+    }
+
+    /// Why it has no task, though its files ask for one.
+    #[must_use]
+    pub fn rejection(&self) -> Option<&str> {
+        self.rejection.as_deref()
     }
 }
 
@@ -35,6 +60,28 @@ impl Loader {
         self.make_room(id, scan.stamps(id).map_or(0, repository::Stamps::bytes))?;
         let files = Files { checked, ..scan.files(id)? };
         let ready = guarded(|| self.parts.opener.open(&files))??;
-        Ok(Capabilities::new(&ready.tasks.list(), ready.generator.is_some()))
+        Ok(Capabilities::new(&ready.tasks.list(), &ready.info))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::TaskInfo;
+
+    use super::*;
+
+    fn predicting(section: Option<&str>) -> Capabilities {
+        let task = |section: &str| TaskInfo { section: section.to_owned(), ..TaskInfo::default() };
+        let engine = EngineInfo { tasks: section.map(task).into_iter().collect(), ..EngineInfo::default() };
+        Capabilities::new(&[Task::Predict], &engine)
+    }
+
+    #[test]
+    fn another_kind_on_the_same_route_is_a_lost_task() {
+        let [released, images, table] =
+            [None, Some(TaskInfo::PREDICT), Some(TaskInfo::TABLE)].map(predicting);
+        assert_eq!(images.lost_since(&released), None);
+        assert_eq!(table.lost_since(&released).as_deref(), Some("predict"));
+        assert_eq!(Capabilities::default().lost_since(&table).as_deref(), Some("table"));
     }
 }

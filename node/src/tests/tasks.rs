@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use super::{
     floor::{Answer, Floor, Request, config},
-    graph::{FLOAT, INT64, Type, one_node},
+    graph::{FLOAT, INT64, Network, Type, one_node},
     onnx::library,
     workshop::Workshop,
 };
@@ -96,6 +96,30 @@ async fn outputs_come_as_their_classes_where_that_is_asked_for() {
         "\"z\" are asked for, which is not an output",
     );
     assert_eq!(floor.send(plain).await.unwrap().floats("y")[1], 0.7);
+}
+
+#[tokio::test]
+async fn bare_classifier_takes_images_after_the_command_that_it_suggests() {
+    let home = tempfile::tempdir().unwrap();
+    let network = Network {
+        nodes: &[("GlobalAveragePool", "", &["x"], &["means"]), ("Flatten", "", &["means"], &["y"])],
+        inputs: &[("x", Type::Dims(FLOAT, &[1, 3, 8, 8]))],
+        outputs: &[("y", Type::Dims(FLOAT, &[1, 3]))],
+        ..Network::default()
+    };
+    put(&home, "lamp/onnx/model.onnx", &network.to_bytes());
+    let floor = floor(home.path()).await;
+    let engine = floor.state("lamp", 1).engine.unwrap();
+    assert!(engine.warnings.is_empty(), "{engine:?}");
+    let green = Request::of("lamp").image(&png(8, 8, [0, 255, 0]));
+    refused(&floor.send(green.clone()).await.unwrap_err(), &engine.task_rejection);
+    let checked = crate::examine(home.path(), None).unwrap();
+    assert_eq!(checked.models[0].versions[0].task_rejection, engine.task_rejection);
+
+    let (_, command) = engine.task_rejection.split_once('\n').unwrap();
+    assert!(std::process::Command::new("sh").args(["-c", command]).status().unwrap().success());
+    floor.load("lamp").await.unwrap();
+    assert_eq!(prediction(&floor.send(green).await.unwrap())["labels"][0]["label"], "class 1");
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! The extension point for task kinds: two traits, and the table of all kinds.
 
 use std::{
+    collections::BTreeMap,
     fmt::{self, Debug},
     sync::{Arc, LazyLock},
 };
@@ -118,8 +119,8 @@ type Load = fn(&Value, ModelContext<'_>) -> Result<LoadedTask, SettingError>;
 pub(crate) struct LoadedTask {
     pub(crate) task: Task,
     pub(crate) handler: Arc<dyn Handler>,
-    section: &'static str,
-    sections: Vec<Section>,
+    pub(crate) section: &'static str,
+    pub(crate) sections: Vec<Section>,
     /// The section as `model.toml` has it.
     written: Value,
     origins: Origins,
@@ -129,17 +130,25 @@ pub(crate) struct LoadedTask {
 const VALUE_CHARS_MAX: usize = 100;
 
 impl LoadedTask {
+    /// Whether `model.toml` has this key of the task's section, or of one below it.
+    pub(crate) fn is_written(&self, section: &str, key: &str) -> bool {
+        section.split('.').skip(1).chain([key]).try_fold(&self.written, |table, key| table.get(key)).is_some()
+    }
+
     /// Its settings that have a value, each with its origin.
     pub(crate) fn info(&self) -> TaskInfo {
         let sections = self.sections.iter().filter(|section| section.is_there);
         let rows = sections.flat_map(|section| section.rows.iter().map(move |row| (section.name, row)));
         let settings = rows.filter_map(|(section, row)| {
             let key = format!("{section}.{}", row.key);
-            let is_written =
-                key.split('.').skip(1).try_fold(&self.written, |table, key| table.get(key)).is_some();
-            let otherwise = if is_written { "model.toml" } else { "default" };
+            let otherwise = if self.is_written(section, row.key) { "model.toml" } else { "default" };
             let origin = self.origins.of(&key).unwrap_or(otherwise).to_owned();
-            Some(EffectiveSetting { key, value: clipped(row.value.as_ref()?, VALUE_CHARS_MAX), origin })
+            let whole = row.value.as_ref()?;
+            let mut value = clipped(whole, VALUE_CHARS_MAX);
+            if value.len() < whole.len() {
+                value.push_str("...");
+            }
+            Some(EffectiveSetting { key, value, origin })
         });
         TaskInfo {
             section: self.section.to_owned(),
@@ -185,6 +194,27 @@ pub fn schema() -> TaskSchema {
     static SCHEMA: LazyLock<Vec<TaskSection>> =
         LazyLock::new(|| KINDS.iter().map(|kind| kind.section).collect());
     &SCHEMA
+}
+
+/// Checks that the sections of tasks in a settings file can be combined.
+///
+/// # Errors
+/// Two of them share a task on the wire, so a request could not say which one it means.
+pub fn check_sections(settings: &Settings) -> Result<(), SettingError> {
+    check_kinds(KINDS, settings)
+}
+
+fn check_kinds(kinds: &[Kind], settings: &Settings) -> Result<(), SettingError> {
+    let mut first = BTreeMap::new();
+    for kind in kinds.iter().filter(|kind| settings.tasks.contains_key(kind.section.name)) {
+        let name = kind.section.name;
+        if let Some(other) = first.insert(kind.task, name) {
+            let reason =
+                format!("[{other}] and [{name}] both serve /{}: remove one of them", kind.task.as_str());
+            return Err(SettingError::new(name, reason));
+        }
+    }
+    Ok(())
 }
 
 /// Adds the task that a model's own file asks for to settings that name none. Returns its inputs, for messages: "images".

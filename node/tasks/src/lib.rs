@@ -8,16 +8,16 @@
 //!
 //! On the network's thread a request is checked as far as its shapes go ([`Tasks::fit`]); everything that takes time
 //! is done by the worker ([`Tasks::run`]). What a model can do beyond its own tensors is settled when it is loaded, from
-//! its settings and its signature ([`Tasks::new`]), so that a mistake there is found before the first request.
+//! its settings, files and signature ([`Tasks::open`]), so that a mistake there is found before the first request.
 //!
 //! # A new task kind
 //!
 //! In the node, a kind is a module here and a row of `KINDS` in `kind.rs`. The module implements `TaskKind` for the type of its
 //! section in `model.toml`, and `Handler` for the loaded task. Parsing, reloading, `lineside models check`, the sample file,
-//! the list of a model's tasks and dispatch follow from the row. Outside the node it needs:
+//! the list of a model's tasks and dispatch follow from the row. Released members reject a [`Task`] that they do not know, so
+//! a new kind shares one, and gateways tell kinds apart by [`TaskInfo::section`]. Outside the node it needs:
 //!
-//! - a variant of [`Task`] with the names of its tensors, and its place in the model summaries of `lineside-discovery`;
-//! - a route of the gateway that encodes its requests;
+//! - a route of the gateway that encodes its requests, unless `/predict` fits;
 //! - a section in `docs/reference/model-toml.md`, with a block for the generated keys.
 //!
 //! Limits: an image has at most 50 megapixels, a request to embed at most 2048 texts; each module names its other limits.
@@ -32,6 +32,8 @@ mod classes;
 mod embed;
 mod fitting;
 pub mod golden;
+mod identity;
+mod implied;
 mod kind;
 mod model_config;
 mod numbers;
@@ -50,7 +52,8 @@ use lineside_node_runtime::backend::{RunError, Session};
 use lineside_wire::{Fault, FaultCode, InferParams, ModelName, Parameter, Task, TaskInfo, Tensor};
 use tokio::time::Instant;
 
-pub use kind::{TaskRequest, effective_settings, imply_task, sample_settings, schema};
+pub use implied::TaskModel;
+pub use kind::{TaskRequest, check_sections, effective_settings, imply_task, sample_settings, schema};
 
 use crate::check::{ShapeLimits, TensorRequest, check};
 use fitting::ModelContext;
@@ -65,6 +68,10 @@ pub struct Tasks {
     labels: BTreeMap<usize, Vec<String>>,
     /// Whether the first dimension of its tensors is that of rows: classes are then those of each.
     has_rows: bool,
+    /// Why it has no task, and what changes that; empty where there is nothing to say.
+    rejection: String,
+    /// See [`Self::identity`].
+    is_released_export: bool,
 }
 
 /// A request that fits its model.
@@ -171,6 +178,7 @@ impl Tasks {
         folder: &Folder,
         graph: &ScannedModel,
     ) -> Result<Self, SettingError> {
+        check_sections(settings)?;
         let fit = ModelContext { signature, folder, graph };
         let limits = ShapeLimits::new(&settings.limits, signature.inputs.iter()).of_rows(settings.rows_max());
         let labels = fit.labels(settings.declared.as_ref())?;
@@ -179,10 +187,16 @@ impl Tasks {
         let has_rows = !is_unbatched && tensors.all(|spec| spec.shape.first().is_some_and(|dim| *dim < 0));
         let load = |kind: &Kind| Some((kind.load)(settings.tasks.get(kind.section.name)?, fit));
         let loaded = KINDS.iter().filter_map(load).collect::<Result<_, _>>()?;
-        Ok(Self { loaded, limits, labels, has_rows })
+        let is_released_export = identity::is_released_export(&graph.metadata);
+        Ok(Self { loaded, limits, labels, has_rows, rejection: String::new(), is_released_export })
     }
 
-    /// Like [`effective_settings`], with the keys that the model's own file filled in.
+    /// Why the model serves raw tensors only, and what changes that; empty where there is nothing to say.
+    pub fn rejection(&self) -> &str {
+        &self.rejection
+    }
+
+    /// Like [`effective_settings`], with the keys that the model's files filled in.
     pub fn effective_settings(&self, settings: &Settings) -> String {
         to_toml(&kind::sections(settings, &self.loaded))
     }
@@ -268,6 +282,10 @@ impl Tasks {
     fn cannot(&self, model: &ModelName, signature: &Signature, task: Task) -> Fault {
         let section = task.as_str();
         let what = KINDS.iter().find(|kind| kind.task == task).map_or(section, |kind| kind.input);
+        let remedy = match self.rejection.as_str() {
+            "" => format!("a section [{section}] in its model.toml makes it take {what}"),
+            rejection => rejection.to_owned(),
+        };
         let can = match &self.list()[..] {
             [] => "its own tensors alone".to_owned(),
             tasks => {
@@ -277,7 +295,7 @@ impl Tasks {
         };
         let inputs: Vec<_> = signature.inputs.iter().take(8).map(|spec| spec.name.as_str()).collect();
         invalid(format!(
-            "{model} takes no {}: it takes {can} ({}); a section [{section}] in its model.toml makes it take {what}",
+            "{model} takes no {}: it takes {can} ({}); {remedy}",
             what.trim_start_matches("an "),
             inputs.join(", ")
         ))

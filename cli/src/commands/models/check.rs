@@ -8,10 +8,10 @@ use std::{
 use clap::Args;
 use lineside_node::{
     Examination, ExamineError, ExaminedModel, ExaminedVersion, Opening, Outlook, examine, examine_one,
-    runtime,
+    folder_of_graph, runtime,
 };
 
-use super::list::{joined, size, specs};
+use super::list::{TaskLine, joined, size, specs, task_lines};
 use crate::{
     args::{SettingsArgs, flags},
     exit::{Exit, Failure, Outcome},
@@ -22,7 +22,7 @@ use crate::{
 /// `lineside models check`.
 #[derive(Debug, Args)]
 pub(super) struct CheckArgs {
-    /// The model repository, or one model file in it
+    /// The model repository, or one model file or folder in it
     #[arg(value_name = "DIRECTORY|FILE")]
     path: PathBuf,
     /// Also show each model's settings and file details
@@ -46,6 +46,8 @@ impl CheckArgs {
         let opening = if self.run { Some(opening(self.settings, self.onnxruntime)?) } else { None };
         let examination = if self.path.is_file() {
             one_file(&self.path, opening.as_ref())
+        } else if is_one_folder(&self.path) {
+            one_folder(&self.path, opening.as_ref())
         } else {
             examine(&self.path, opening.as_ref())
         };
@@ -63,6 +65,7 @@ impl CheckArgs {
                 } else {
                     warnings(&examination)
                 })?;
+                output::data(tasks(&examination))?;
             }
         }
         if examination.models.is_empty() && examination.refused.is_empty() {
@@ -77,24 +80,38 @@ impl CheckArgs {
     }
 }
 
-/// Looks at the one model that a file belongs to, with the settings beside it.
-fn one_file(file: &Path, opening: Option<&Opening>) -> Result<Examination, ExamineError> {
-    // A name alone has no directory of its own to show.
-    let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
-    let within = |depth| file.ancestors().nth(depth).unwrap_or(Path::new("/"));
+/// Whether a directory is an exported or downloaded model, and no repository with a model called `model` or `onnx`.
+fn is_one_folder(directory: &Path) -> bool {
+    let has = |path: &str| directory.join(path).exists();
+    has("weights/onnx") || (has("config.json") && (has("model.onnx") || has("onnx")))
+}
+
+/// Looks at a model's folder as a repository would hold it: `NAME/` or `NAME/VERSION/`.
+fn one_folder(folder: &Path, opening: Option<&Opening>) -> Result<Examination, ExamineError> {
+    let folder = std::path::absolute(folder).unwrap_or_else(|_| folder.to_owned());
     let text = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    // NAME/VERSION/model.onnx, else NAME.onnx.
-    let in_version = |name: &str| name == "model.onnx" || name.ends_with(".gguf");
-    let version = text(within(1)).parse::<u64>().ok().filter(|_| in_version(&text(&file)));
-    let (repository, name) = match version {
-        Some(_) => (within(3), text(within(2))),
-        None => (within(1), file.file_stem().unwrap_or_default().to_string_lossy().into_owned()),
-    };
-    let mut examination = examine_one(repository, &name, opening)?;
+    let version = text(&folder).parse::<u64>().ok();
+    let directory = folder.parent().filter(|_| version.is_some()).unwrap_or(&folder);
+    let mut examination = examine_one(directory.parent().unwrap_or(directory), &text(directory), opening)?;
     for model in &mut examination.models {
         model.versions.retain(|found| version.is_none_or(|version| found.version.0 == version));
     }
     Ok(examination)
+}
+
+/// Looks at the one model that a file belongs to, with the settings beside it.
+fn one_file(file: &Path, opening: Option<&Opening>) -> Result<Examination, ExamineError> {
+    // A name alone has no directory of its own to show.
+    let file = std::path::absolute(file).unwrap_or_else(|_| file.to_owned());
+    let directory = file.parent().unwrap_or(Path::new("/"));
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let is_numbered = directory.file_name().is_some_and(|name| name.to_string_lossy().parse::<u64>().is_ok());
+    let folder = folder_of_graph(Path::new("/"), &file);
+    let is_of_version = is_numbered && (name == "model.onnx" || name.ends_with(".gguf"));
+    if is_of_version || (name == "model.onnx" && is_one_folder(folder)) {
+        return one_folder(folder, opening);
+    }
+    examine_one(directory, &file.file_stem().unwrap_or_default().to_string_lossy(), opening)
 }
 
 fn opening(settings: SettingsArgs, library: Option<String>) -> Result<Opening, Failure> {
@@ -131,6 +148,26 @@ fn warnings(examination: &Examination) -> String {
     for ExaminedModel { name, warnings, .. } in &examination.models {
         for warning in warnings {
             comment(&mut text, &format!("warning: {name}: "), warning);
+        }
+    }
+    text
+}
+
+/// A paragraph for each version that has a task or a reason for having none.
+fn tasks(examination: &Examination) -> String {
+    let mut text = String::new();
+    for ExaminedModel { name, versions, .. } in &examination.models {
+        for ExaminedVersion { version, tasks, task_rejection, .. } in versions {
+            let lines = task_lines(tasks, task_rejection);
+            if !lines.is_empty() {
+                let _ = writeln!(text, "\n# {name} version {version}");
+            }
+            for line in lines {
+                let _ = match line {
+                    TaskLine::Fact(fact) => writeln!(text, "#   {fact}"),
+                    TaskLine::Command(command) => writeln!(text, "{command}"),
+                };
+            }
         }
     }
     text
@@ -190,7 +227,9 @@ fn facts(text: &mut String, version: &ExaminedVersion, told: &[String]) {
     if engine.memory_bytes > 0 {
         comment(text, &format!("{head} takes about "), &format!("{} of memory", size(engine.memory_bytes)));
     }
-    for warning in engine.warnings.iter().filter(|warning| !told.contains(warning)) {
+    for warning in
+        engine.warnings.iter().filter(|warning| !told.contains(warning) && **warning != engine.task_rejection)
+    {
         comment(text, "# warning: ", warning);
     }
 }
@@ -265,6 +304,23 @@ mod tests {
         assert!(warnings(&add).starts_with("warning: add: add/config.pbtxt line 1: "), "{}", warnings(&add));
         let none = looked("a b.onnx");
         assert_eq!((none.models.len(), none.refused.len(), none.is_good()), (0, 1, false));
+    }
+
+    #[test]
+    fn downloaded_folder_is_one_model_with_its_rejection() {
+        let home = repository();
+        let folder = home.path().join("speech");
+        fs::create_dir_all(folder.join("onnx")).unwrap();
+        fs::copy(home.path().join("add/1/model.onnx"), folder.join("onnx/model.onnx")).unwrap();
+        fs::write(folder.join("config.json"), r#"{"architectures": ["Wav2Vec2ForCTC"]}"#).unwrap();
+        assert!(is_one_folder(&folder) && !is_one_folder(home.path()));
+        let examination = one_folder(&folder, None).unwrap();
+        assert_eq!(one_file(&folder.join("onnx/model.onnx"), None).unwrap(), examination);
+        let text = tasks(&examination);
+        assert!(
+            text.starts_with("\n# speech version 1\n#   no task: ") && text.contains("speech recognition"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fmt::Write as _};
 
 use lineside_client::{Roster, Standing};
 use lineside_wire::{
-    EngineInfo, ModelInfo, ModelName, ModelState, NodeId, RolloutState, TensorSpec, TextModel,
+    EngineInfo, ModelInfo, ModelName, ModelState, NodeId, RolloutState, TaskInfo, TensorSpec, TextModel,
 };
 use serde::Serialize;
 
@@ -176,8 +176,8 @@ fn engine(text: &mut String, engine: &EngineInfo, slots: u32) {
         isolation: _,
         rollout,
         text: language,
-        tasks: _,
-        task_rejection: _,
+        tasks,
+        task_rejection,
     } = engine;
     let threads = if *threads == 1 { "one thread".to_owned() } else { format!("{threads} threads") };
     match language {
@@ -224,9 +224,41 @@ fn engine(text: &mut String, engine: &EngineInfo, slots: u32) {
     line(text, 2, "sequences", if *stateful { "their state is kept here" } else { "" });
     line(text, 2, "on demand", if *on_demand { "loaded on its first request" } else { "" });
     line(text, 2, "files", &format!("{}, sha256 {sha256}", size(*file_bytes)));
-    for warning in warnings {
+    for line in task_lines(tasks, task_rejection) {
+        // A command keeps its own indentation, so that it can be pasted.
+        let _ = match line {
+            TaskLine::Fact(fact) => writeln!(text, "    {fact}"),
+            TaskLine::Command(command) => writeln!(text, "{command}"),
+        };
+    }
+    for warning in warnings.iter().filter(|warning| *warning != task_rejection) {
         line(text, 2, "warning", warning);
     }
+}
+
+/// A line about a model's tasks, without control characters.
+pub(super) enum TaskLine {
+    Fact(String),
+    /// Part of a shell command.
+    Command(String),
+}
+
+/// Each task with its settings and their origins, or why there is none.
+pub(super) fn task_lines(tasks: &[TaskInfo], rejection: &str) -> Vec<TaskLine> {
+    let clean = |text: &str| text.replace(|c: char| c.is_control(), "?");
+    let mut facts = Vec::new();
+    for TaskInfo { section, kind, settings } in tasks {
+        // A shortened list has no kinds.
+        facts.push(format!("task: {}", if kind.is_empty() { section } else { kind }));
+        let settings = settings.iter();
+        facts.extend(
+            settings.map(|setting| format!("  {} = {} ({})", setting.key, setting.value, setting.origin)),
+        );
+    }
+    let mut rejection = rejection.lines();
+    facts.extend(rejection.next().map(|reason| format!("no task: {reason}")));
+    let facts = facts.iter().map(|fact| TaskLine::Fact(clean(fact)));
+    facts.chain(rejection.map(|command| TaskLine::Command(clean(command)))).collect()
 }
 
 /// How requests are joined, in words.
@@ -310,6 +342,22 @@ mod tests {
         assert_eq!(json[0]["name"], "add");
         assert_eq!(json[0]["nodes"][2]["standing"], "down");
         assert_eq!(json[0]["nodes"][1]["engine"]["provider"], "cpu");
+    }
+
+    #[test]
+    fn tasks_are_shown_with_the_origin_of_each_value() {
+        let [key, value, origin] = ["predict.mean", "[0.5]", "preprocessor_config.json"].map(str::to_owned);
+        let settings = vec![lineside_wire::EffectiveSetting { key, value, origin }];
+        let task =
+            TaskInfo { section: "predict".to_owned(), kind: "image classification".to_owned(), settings };
+        let mut text = String::new();
+        engine(&mut text, &EngineInfo { tasks: vec![task], ..EngineInfo::default() }, 1);
+        let expected =
+            "    task: image classification\n      predict.mean = [0.5] (preprocessor_config.json)\n";
+        assert!(text.ends_with(expected), "{text}");
+        let task_rejection = "apply \u{1b}with:\ncat <<'EOF'\nEOF".to_owned();
+        engine(&mut text, &EngineInfo { task_rejection, ..EngineInfo::default() }, 1);
+        assert!(text.ends_with("    no task: apply ?with:\ncat <<'EOF'\nEOF\n"), "{text}");
     }
 
     #[test]

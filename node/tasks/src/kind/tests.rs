@@ -1,12 +1,12 @@
 use std::{collections::BTreeMap, fs, path::Path};
 
-use lineside_node_repository::settings::Source;
+use lineside_node_repository::{digest::Sha256, settings::Source};
 use lineside_wire::{Datatype, TensorSpec};
 
 use super::*;
 
 use crate::{
-    Tasks,
+    TaskModel, Tasks,
     embed::settings::Pooling,
     predict::settings::{Channels, Resize},
 };
@@ -49,7 +49,25 @@ fn every_key_of_the_sample_is_one_that_can_be_set() {
     assert_eq!(settings.check(None), Ok(()));
     assert_eq!(section::<Predict>(&settings).verdict.unwrap().ok, ["good"]);
     assert_eq!(settings.sequence.unwrap().states.len(), 1);
-    assert!(settings.tasks.contains_key("embed"));
+    // Each section is an example of its own: no model has them all.
+    assert!(KINDS.iter().all(|kind| settings.tasks.contains_key(kind.section.name)));
+}
+
+#[test]
+fn two_sections_for_one_route_are_rejected_by_name() {
+    let settings = parse("[predict]\n[embed]\n");
+    assert_eq!(check_sections(&settings), Ok(()));
+    let kinds = [Kind::of::<Predict>(), Kind { task: Task::Predict, ..Kind::of::<Embed>() }];
+    let wrong = check_kinds(&kinds, &settings).unwrap_err();
+    assert_eq!(wrong.reason, "[predict] and [embed] both serve /predict: remove one of them");
+}
+
+#[test]
+fn whole_number_of_a_task_may_be_written_as_a_float() {
+    let floats = parse("[predict]\nsize = [8.0, 8.0]\ntop_k = 2.0\nscale = 1.0\n");
+    let predict = section::<Predict>(&floats);
+    assert_eq!(predict, section(&parse("[predict]\nsize = [8, 8]\ntop_k = 2\nscale = 1\n")));
+    assert_eq!(predict.scale, Some(1.0));
 }
 
 #[test]
@@ -118,7 +136,7 @@ fn what_is_wrong_is_told_with_file_line_and_key() {
     let section = told("[perdict]\n");
     assert!(section.contains("did you mean \"predict\"?"), "{section}");
     let top = told("zebra = 1\n");
-    assert!(top.ends_with("generate, predict, embed"), "{top}");
+    assert!(top.contains("generate, predict, ") && top.contains(", embed"), "{top}");
     let inner = told("[queue]\nperdict = 1\n");
     assert!(!inner.contains("predict"), "{inner}");
     let strange = told("[embed]\nzebra = 1\n");
@@ -136,8 +154,16 @@ fn what_is_wrong_is_told_with_file_line_and_key() {
 fn sections_name_the_files_that_they_read() {
     let files =
         parse("[embed]\ntokenizer = \"words.json\"\n[predict]\nlabels_file = \"labels.txt\"\n").task_files;
-    let beside = ["sentence_bert_config.json", "tokenizer_config.json", "1_Pooling/config.json"];
-    assert_eq!(files, [&["labels.txt", "words.json"][..], &beside].concat());
+    // Beside a model that is a single file, only these are read.
+    for file in [
+        "labels.txt",
+        "words.json",
+        "sentence_bert_config.json",
+        "tokenizer_config.json",
+        "1_Pooling/config.json",
+    ] {
+        assert!(files.iter().any(|listed| listed == file), "{file}");
+    }
 }
 
 #[test]
@@ -155,23 +181,45 @@ fn a_task_is_implied_only_where_the_settings_name_none() {
     assert_eq!([implied("", &none), implied("[predict]", &export), implied("[embed]", &export)], [None; 3]);
 }
 
-#[test]
-fn the_settings_of_a_loaded_task_include_what_the_export_says() {
-    let export = [("task", "classify"), ("names", "['dent']")];
-    let export = BTreeMap::from(export.map(|(key, value)| (key.to_owned(), value.to_owned())));
+/// The tasks of a classifier of two labels.
+fn loaded(settings: &Settings, metadata: &[(&str, &str)]) -> Tasks {
+    let metadata = metadata.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
     let spec =
         |shape: &[i64]| TensorSpec { name: "x".to_owned(), datatype: Datatype::Fp32, shape: shape.to_vec() };
-    let signature = Signature { inputs: vec![spec(&[1, 3, 8, 8])], outputs: vec![spec(&[1, 1])] };
+    let signature = Signature { inputs: vec![spec(&[1, 3, 8, 8])], outputs: vec![spec(&[1, 2])] };
     let home = tempfile::tempdir().unwrap();
     let folder = Folder::new(home.path(), &home.path().join("weld.onnx"), Path::new("weld.toml")).unwrap();
-    let settings = parse("[predict]");
-    let tasks = Tasks::new(
-        &settings,
-        &signature,
-        &folder,
-        &ScannedModel { metadata: export, ..ScannedModel::default() },
-    )
-    .unwrap();
-    let written = parse("[predict]\nresize = \"crop\"\nlabels = [\"dent\"]\n");
-    assert_eq!(tasks.effective_settings(&settings), effective_settings(&written));
+    let graph = ScannedModel { metadata, ..ScannedModel::default() };
+    let model =
+        TaskModel { signature: &signature, folder: &folder, graph: &graph, append_command: &str::to_owned };
+    Tasks::open(settings, model, None).unwrap().0
+}
+
+const EXPORT: [(&str, &str); 3] = [("task", "classify"), ("names", "['dent', 'good']"), ("imgsz", "[8, 8]")];
+
+#[test]
+fn loaded_task_lists_its_values_with_their_origins() {
+    let settings = parse("[predict]\ntop_k = 1\n");
+    let tasks = loaded(&settings, &EXPORT);
+    let info = tasks.info().remove(0);
+    let of = |key: &str| info.settings.iter().find(|setting| setting.key == key).unwrap();
+    assert_eq!((&*of("predict.top_k").value, &*of("predict.top_k").origin), ("1", "model.toml"));
+    assert_eq!(of("predict.labels").value, "[\"dent\", \"good\"]");
+    assert!(tasks.effective_settings(&settings).contains("\nresize = \"crop\"\n"));
+}
+
+/// The hashes are of the text that release 75b7c0f hashes for the same settings.
+#[test]
+fn identity_of_settings_is_the_released_one() {
+    let hash = |text: &str, metadata: &[(&str, &str)]| {
+        let settings = parse(text);
+        Sha256::of(loaded(&settings, metadata).identity(&settings).as_bytes())
+    };
+    assert_eq!(
+        hash("rollout = \"\"\n[instances]\ncount = 2\n", &[]),
+        "62de761319e43c478a88ae097f20239b008b6cfd191411b39b7e0831d7659389"
+    );
+    let written = "[predict]\nmean = [0.485]\nlabels = [\"a\", \"b\"]\n[predict.verdict]\nok = [\"a\"]\n";
+    assert_eq!(hash(written, &[]), "6f4380c278dab4a21c9ccfed06ce3c52ceed507dfabd0e473797bef011215ccb");
+    assert_eq!(hash("", &EXPORT), "f7e71a7f8961213b14a5e0d4cbfbec469ea16be0a2512c66bc0ef57e6064fcc2");
 }

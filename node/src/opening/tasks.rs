@@ -1,0 +1,57 @@
+//! Sets up the tasks of a version, for a load and for `lineside models check`.
+
+use std::{fs, path::Path};
+
+use lineside_node_repository::{
+    Files, Signature,
+    scan::ScannedModel,
+    settings::{Folder, Settings, Source},
+};
+use lineside_node_runtime::backend::{Session, guarded};
+use lineside_node_tasks::{TaskModel, Tasks};
+
+/// A version whose settings were read and whose graph was scanned.
+#[derive(Clone, Copy)]
+pub(crate) struct ScannedVersion<'a> {
+    /// The operator's repository. A replica lies in another one.
+    pub(crate) repository: &'a Path,
+    pub(crate) files: &'a Files,
+    pub(crate) source: &'a Source,
+    pub(crate) settings: &'a Settings,
+    pub(crate) graph: &'a ScannedModel,
+}
+
+impl ScannedVersion<'_> {
+    /// Its tasks, probed where there is a session, and warnings about them.
+    ///
+    /// # Errors
+    /// A task that its settings name does not fit it.
+    pub(crate) fn tasks(
+        self,
+        signature: &Signature,
+        session: Option<&mut dyn Session>,
+    ) -> Result<(Tasks, Vec<String>), String> {
+        let folder = Folder::of(self.files, self.settings)
+            .map_err(|error| format!("the repository cannot be read: {error}"))?;
+        let append_command = |toml: &str| self.append_command(toml);
+        let model =
+            TaskModel { signature, folder: &folder, graph: self.graph, append_command: &append_command };
+        guarded(|| Tasks::open(self.settings, model, session))?.map_err(|wrong| self.source.tell(&wrong))
+    }
+
+    /// The shell command that adds lines to the version's settings, in a way that the cluster takes over.
+    fn append_command(self, toml: &str) -> String {
+        let Files { repository, settings, .. } = self.files;
+        let append = |file: &Path| {
+            let file = file.display().to_string().replace('\'', r"'\''");
+            // The empty line ends a last line that has no line break.
+            format!("cat >> '{file}' <<'EOF'\n\n{toml}\nEOF")
+        };
+        if fs::canonicalize(self.repository).is_ok_and(|own| own == *repository) {
+            return append(&repository.join(settings));
+        }
+        // A replica is never edited in place. Its settings lie in the model's directory, as `pull` writes them.
+        let name = settings.iter().next().unwrap_or_default().display();
+        format!("lineside models pull {name}\n{}\nlineside models push {name}", append(settings))
+    }
+}
