@@ -1,9 +1,12 @@
-//! The one outbound HTTP client, for webhooks and traces: reqwest with this product's TLS.
+//! The one outbound HTTP client, for webhooks, traces and downloads: reqwest with this product's TLS.
 //!
 //! It reuses connections and tries every address of a name. It follows no redirect, and ignores `HTTP_PROXY` and its
-//! kin: no data leaves the cluster unless the settings name the destination.
+//! kin: no data leaves the cluster unless the settings name the destination. Only a [`DownloadClient`], which serves a
+//! command and no member, can be given those variables.
 //!
 //! **Invariant:** no other crate names `reqwest`.
+
+mod download;
 
 use std::{
     error::Error,
@@ -15,9 +18,11 @@ use std::{
 
 use http::{HeaderMap, Response, header};
 use lineside_certs::{outside_client_config, system_roots, web_provider};
-use reqwest::{Client, Proxy, redirect::Policy};
+use reqwest::{Client, ClientBuilder, Proxy, redirect::Policy};
 pub use reqwest::{RequestBuilder, Url};
 use rustls::{ClientConfig, RootCertStore};
+
+pub use download::{DownloadClient, DownloadResponse, Proxies};
 
 /// Longest wait for a connection. It is divided among the addresses of a name, so a dead one does not take all of it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
@@ -101,8 +106,18 @@ fn ca_file(named: Option<&Path>) -> Result<(PathBuf, SystemTime), String> {
 }
 
 fn build(PoolKey { ca, proxy }: &PoolKey) -> Result<Client, String> {
-    let tls = match ca {
-        Some((file, _)) => Arc::unwrap_or_clone(
+    let builder = builder(ca.as_ref().map(|(file, _)| file.as_path()))?;
+    let builder = match proxy {
+        Some(proxy) => builder.proxy(Proxy::all(proxy).map_err(describe)?),
+        None => builder,
+    };
+    builder.build().map_err(describe)
+}
+
+/// What all clients share. Without a CA file, no server is trusted.
+fn builder(ca_file: Option<&Path>) -> Result<ClientBuilder, String> {
+    let tls = match ca_file {
+        Some(file) => Arc::unwrap_or_clone(
             outside_client_config(file).map_err(|error| format!("{}: {error}", file.display()))?,
         ),
         None => ClientConfig::builder_with_provider(web_provider())
@@ -111,18 +126,13 @@ fn build(PoolKey { ca, proxy }: &PoolKey) -> Result<Client, String> {
             .with_root_certificates(RootCertStore::empty())
             .with_no_client_auth(),
     };
-    let builder = Client::builder()
+    Ok(Client::builder()
         .tls_backend_preconfigured(tls)
         .user_agent(concat!("lineside/", env!("CARGO_PKG_VERSION")))
         .redirect(Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)
         .pool_idle_timeout(IDLE_TIMEOUT)
-        .no_proxy();
-    let builder = match proxy {
-        Some(proxy) => builder.proxy(Proxy::all(proxy).map_err(describe)?),
-        None => builder,
-    };
-    builder.build().map_err(describe)
+        .no_proxy())
 }
 
 fn describe(error: reqwest::Error) -> String {

@@ -1,0 +1,94 @@
+//! GET requests with a streamed response. The caller follows redirects, and so decides which headers each host gets.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, StatusCode};
+use lineside_certs::system_roots;
+use reqwest::{Client, NoProxy, Proxy, Response, Url};
+
+use crate::{builder, describe};
+
+/// Longest silence of a server. A mirror may fetch a file before it responds; a download as a whole has no timeout.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The proxies of a [`DownloadClient`]; none by default. Not `Debug`, because their URLs may hold passwords.
+#[derive(Clone, Default)]
+pub struct Proxies(Vec<Proxy>);
+
+impl Proxies {
+    /// Reads `http_proxy`, `https_proxy`, `all_proxy` and `no_proxy`, in lower or upper case.
+    ///
+    /// # Errors
+    /// A variable does not name an HTTP proxy. The text has its name and not its value.
+    pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
+        let find = |name: &str| {
+            let mut spellings = [name.to_owned(), name.to_ascii_uppercase()].into_iter();
+            spellings
+                .find_map(|name| variable(&name).filter(|value| !value.is_empty()).map(|value| (name, value)))
+        };
+        let exceptions = find("no_proxy").and_then(|(_, hosts)| NoProxy::from_string(&hosts));
+        let mut proxies = Vec::new();
+        for scheme in ["http", "https"] {
+            let Some((name, url)) = find(&format!("{scheme}_proxy")).or_else(|| find("all_proxy")) else {
+                continue;
+            };
+            let is_http = url.split_once("://").is_none_or(|(own, _)| matches!(own, "http" | "https"));
+            let proxy = if scheme == "http" { Proxy::http(&url) } else { Proxy::https(&url) };
+            let proxy = proxy.ok().filter(|_| is_http);
+            let proxy = proxy.ok_or_else(|| {
+                format!("{name} is not the URL of an HTTP proxy, such as http://proxy:3128")
+            })?;
+            proxies.push(proxy.no_proxy(exceptions.clone()));
+        }
+        Ok(Self(proxies))
+    }
+}
+
+/// A pool of connections that trusts the system's CAs, or those in `SSL_CERT_FILE`.
+pub struct DownloadClient(Client);
+
+impl DownloadClient {
+    /// Creates the pool; nothing is connected yet.
+    ///
+    /// # Errors
+    /// The CA file cannot be read.
+    pub fn new(proxies: Proxies) -> Result<Self, String> {
+        let builder = builder(system_roots().as_deref())?.read_timeout(READ_TIMEOUT);
+        let builder = proxies.0.into_iter().fold(builder, |builder, proxy| builder.proxy(proxy));
+        builder.build().map(Self).map_err(describe)
+    }
+
+    /// Sends a GET request, and waits for the head of its response.
+    ///
+    /// # Errors
+    /// There is no response. The text has the cause and not the URL.
+    pub async fn get(&self, url: Url, headers: HeaderMap) -> Result<DownloadResponse, String> {
+        self.0.get(url).headers(headers).send().await.map(DownloadResponse).map_err(describe)
+    }
+}
+
+/// A response whose body is not read yet.
+pub struct DownloadResponse(Response);
+
+impl DownloadResponse {
+    /// Its status.
+    #[must_use]
+    pub fn status(&self) -> StatusCode {
+        self.0.status()
+    }
+
+    /// Its headers.
+    #[must_use]
+    pub fn headers(&self) -> &HeaderMap {
+        self.0.headers()
+    }
+
+    /// The next part of the body; `None` at its end.
+    ///
+    /// # Errors
+    /// The connection broke or timed out.
+    pub async fn chunk(&mut self) -> Result<Option<Bytes>, String> {
+        self.0.chunk().await.map_err(describe)
+    }
+}
