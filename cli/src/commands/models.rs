@@ -3,6 +3,7 @@
 mod change;
 mod check;
 mod copies;
+mod hub;
 mod list;
 mod pull;
 mod push;
@@ -46,7 +47,7 @@ enum Action {
     Unload(change::ChangeArgs),
     /// Upload a model to one member, from which the others fetch it
     Push(push::PushArgs),
-    /// Download a model from the cluster
+    /// Download a model from Hugging Face into the cluster, or from the cluster to this machine
     Pull(pull::PullArgs),
     /// Serve the previous version of a model again; nothing is deleted
     Rollback(versions::RollbackArgs),

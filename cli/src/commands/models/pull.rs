@@ -1,4 +1,4 @@
-//! `lineside models pull`: writes a version of the cluster to this machine.
+//! `lineside models pull`: downloads a version from the cluster, or hands a model on Hugging Face to [`hub`].
 
 use std::{fs, path::PathBuf};
 
@@ -6,88 +6,144 @@ use bytes::Bytes;
 use clap::Args;
 use lineside_client::{Client, Standing};
 use lineside_distribution::{Manifest, Store};
+use lineside_hub::Reference;
 use lineside_mesh::{Destination, Outbound, joined_payloads};
 use lineside_wire::{
-    ManifestParams, MemberRow, ModelCopy, ModelManifest, PIECE_BYTES, PieceParams, decode_part, method,
+    ManifestParams, MemberRow, ModelCopy, ModelManifest, ModelName, ModelVersion, PIECE_BYTES, PieceParams,
+    decode_part, method,
 };
 use serde::Serialize;
 use tokio::time::timeout;
 
 use super::{
-    super::connect::members,
-    versions::{RESPONSE_TIMEOUT, VersionArgs},
+    super::connect::{ConnectArgs, members},
+    hub,
+    versions::RESPONSE_TIMEOUT,
 };
 use crate::{
     exit::{Exit, Failure, Outcome},
-    output::{self, Format, Progress},
+    output::{self, Format, FormatArgs, Progress},
 };
 
-/// What is written to this machine.
+/// `lineside models pull`.
 #[derive(Debug, Args)]
 pub(super) struct PullArgs {
-    /// The directory to write it to, as DIR/NAME/VERSION/model.onnx
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    to: PathBuf,
+    #[arg(value_parser = Model::parse, help = MODEL_HELP)]
+    model: Model,
     #[command(flatten)]
-    version: VersionArgs,
+    options: PullOptions,
+}
+
+/// Not a doc comment, in which brackets would be a link.
+const MODEL_HELP: &str =
+    "A model of the cluster, or hf.co/OWNER/NAME[:VARIANT], or the URL of a model or a file on Hugging Face";
+
+/// The flags of `lineside models pull`.
+#[derive(Debug, Args)]
+pub(super) struct PullOptions {
+    /// Write it to DIR/NAME [default: a model of the cluster goes to the current directory, one from Hugging Face into the
+    /// cluster]
+    #[arg(long, value_name = "DIR")]
+    pub(super) to: Option<PathBuf>,
+    /// The version to download from the cluster, or the one that a model from Hugging Face gets
+    #[arg(long = "version", id = "model_version", value_name = "N")]
+    pub(super) version: Option<ModelVersion>,
+    /// The name for a model from Hugging Face [default: that of its repository, with the variant]
+    #[arg(long)]
+    pub(super) name: Option<ModelName>,
+    /// Push a model from Hugging Face without the settings of the version that serves
+    #[arg(long, conflicts_with = "to")]
+    pub(super) no_inherit: bool,
+    /// Push a model from Hugging Face even if it does not load, or loses a task of the serving version
+    #[arg(long, conflicts_with = "to")]
+    pub(super) force: bool,
+    #[command(flatten)]
+    pub(super) connect: ConnectArgs,
+    #[command(flatten)]
+    pub(super) format: FormatArgs,
+}
+
+/// Where the model is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Model {
+    Cluster(ModelName),
+    Hub(Reference),
+}
+
+impl Model {
+    fn parse(text: &str) -> Result<Self, String> {
+        // No model name has a slash.
+        if text.contains('/') {
+            text.parse().map(Self::Hub)
+        } else {
+            text.parse::<ModelName>().map(Self::Cluster).map_err(|error| error.to_string())
+        }
+    }
 }
 
 impl PullArgs {
-    /// Writes a version of the cluster to this machine.
+    /// Downloads the model.
     pub(super) fn run(self) -> Outcome {
-        let Self { to: directory, version: VersionArgs { model, version, connect, format } } = self;
-        connect.run_for(Some(method::MODELS_PIECE), async move |client| {
-            let list = members(client).await?;
-            let is_wanted = |copy: &&ModelCopy| {
-                copy.name == model && !copy.partial && version.is_none_or(|version| version == copy.version)
-            };
-            let present = list.members.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
-            let held = present.filter_map(|row| Some((row, row.member.as_ref()?.shared.as_deref()?)));
-            let copies = held.flat_map(|(row, shared)| {
-                shared.copies.iter().filter(is_wanted).map(move |copy| (row, copy))
-            });
-            let copies: Vec<_> = copies.collect();
-            let Some((_, newest)) = copies.iter().max_by_key(|(_, copy)| (copy.serves, copy.version)) else {
-                let version = version.map(|version| format!(" version {version}")).unwrap_or_default();
-                let what = format!("no member that distributes models has {model}{version}");
-                return Err(Failure::new(
-                    Exit::Failure,
-                    what,
+        let Self { model, options } = self;
+        match model {
+            Model::Hub(reference) => hub::pull(&reference, options),
+            Model::Cluster(_) if options.name.is_some() || options.no_inherit || options.force => {
+                Err(Failure::new(
+                    Exit::Usage,
+                    "--name, --no-inherit and --force apply only to a model from Hugging Face",
                     "",
-                    "`lineside models copies` lists the replicas",
-                ));
-            };
-            let holders =
-                copies.iter().filter(|(_, copy)| copy.manifest == newest.manifest).map(|(row, _)| *row);
-            let holders: Vec<_> = holders.collect();
-            let target = directory.join(model.as_str()).join(newest.version.to_string());
-            let cannot = |why: String| {
-                Failure::new(
-                    Exit::Failure,
-                    format!("cannot write {}", target.display()),
-                    why,
-                    "name another one with --to",
-                )
-            };
-            if target.exists() {
-                return Err(cannot("it already exists".to_owned()));
+                    "leave them out, or name the model as hf.co/OWNER/NAME",
+                ))
             }
-            let mut progress = Progress::start(format.output == Format::Json);
-            Box::pin(write(client, newest, &holders, &directory, &mut progress)).await.map_err(cannot)?;
-            drop(progress);
-            match format.output {
-                Format::Json => output::json(newest)?,
-                Format::Table => {
-                    output::note(format_args!(
-                        "{model} version {} is in {}",
-                        newest.version,
-                        target.display()
-                    ));
-                }
-            }
-            Ok(Exit::Ok)
-        })
+            Model::Cluster(model) => from_cluster(model, options),
+        }
     }
+}
+
+/// Writes a version of the cluster to this machine.
+fn from_cluster(model: ModelName, options: PullOptions) -> Outcome {
+    let PullOptions { to, version, connect, format, .. } = options;
+    let directory = to.unwrap_or_else(|| PathBuf::from("."));
+    connect.run_for(Some(method::MODELS_PIECE), async move |client| {
+        let list = members(client).await?;
+        let is_wanted = |copy: &&ModelCopy| {
+            copy.name == model && !copy.partial && version.is_none_or(|version| version == copy.version)
+        };
+        let present = list.members.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+        let held = present.filter_map(|row| Some((row, row.member.as_ref()?.shared.as_deref()?)));
+        let copies = held
+            .flat_map(|(row, shared)| shared.copies.iter().filter(is_wanted).map(move |copy| (row, copy)));
+        let copies: Vec<_> = copies.collect();
+        let Some((_, newest)) = copies.iter().max_by_key(|(_, copy)| (copy.serves, copy.version)) else {
+            let version = version.map(|version| format!(" version {version}")).unwrap_or_default();
+            let what = format!("no member that distributes models has {model}{version}");
+            return Err(Failure::new(Exit::Failure, what, "", "`lineside models copies` lists the replicas"));
+        };
+        let holders = copies.iter().filter(|(_, copy)| copy.manifest == newest.manifest).map(|(row, _)| *row);
+        let holders: Vec<_> = holders.collect();
+        let target = directory.join(model.as_str()).join(newest.version.to_string());
+        let cannot = |why: String| {
+            Failure::new(
+                Exit::Failure,
+                format!("cannot write {}", target.display()),
+                why,
+                "name another one with --to",
+            )
+        };
+        if target.exists() {
+            return Err(cannot("it already exists".to_owned()));
+        }
+        let mut progress = Progress::start(format.output == Format::Json);
+        Box::pin(write(client, newest, &holders, &directory, &mut progress)).await.map_err(cannot)?;
+        drop(progress);
+        match format.output {
+            Format::Json => output::json(newest)?,
+            Format::Table => {
+                output::note(format_args!("{model} version {} is in {}", newest.version, target.display()));
+            }
+        }
+        Ok(Exit::Ok)
+    })
 }
 
 /// Fetches all pieces, from whoever gives them, and puts the version in its place when it is whole.
@@ -165,4 +221,17 @@ async fn ask<P: Serialize + Copy, R: serde::de::DeserializeOwned>(
         }
     }
     Err(why)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_means_the_cluster_and_a_path_means_the_hub() {
+        assert_eq!(Model::parse("hf.co"), Ok(Model::Cluster("hf.co".parse().unwrap())));
+        assert!(matches!(Model::parse("hf.co/Xenova/all-MiniLM-L6-v2:quantized"), Ok(Model::Hub(_))));
+        assert!(Model::parse("Xenova/all-MiniLM-L6-v2").unwrap_err().contains("hf.co/OWNER/NAME"));
+        assert!(Model::parse("no name").is_err());
+    }
 }

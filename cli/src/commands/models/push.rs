@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     super::connect::{ConnectArgs, label, members, not_answered},
+    hub::Source,
     list::size,
     versions::{LOAD_TIMEOUT, POLL_INTERVAL, sharing},
 };
@@ -36,23 +37,25 @@ const LISTED_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Debug, Args)]
 pub(super) struct PushArgs {
     /// The model: an ONNX file, or a directory with one, its settings, labels and weights
-    path: PathBuf,
+    pub(super) path: PathBuf,
     /// Its name [default: that of the file or directory]
     #[arg(long)]
-    name: Option<ModelName>,
+    pub(super) name: Option<ModelName>,
     /// Its version [default: the next one, which replaces the current one]
     #[arg(long = "version", id = "model_version", value_name = "N")]
-    version: Option<ModelVersion>,
+    pub(super) version: Option<ModelVersion>,
     /// Push only these files, without the settings, labels and tokenizer of the version that serves
     #[arg(long)]
-    no_inherit: bool,
+    pub(super) no_inherit: bool,
     /// Push it even if it does not load with its settings, or loses a task of the serving version
     #[arg(long)]
-    force: bool,
+    pub(super) force: bool,
     #[command(flatten)]
-    connect: ConnectArgs,
+    pub(super) connect: ConnectArgs,
     #[command(flatten)]
-    format: FormatArgs,
+    pub(super) format: FormatArgs,
+    #[arg(skip)]
+    pub(super) source: Option<Source>,
 }
 
 /// What became of a push.
@@ -66,12 +69,16 @@ struct Pushed {
     bytes: u64,
     /// The files that it has from the version before.
     inherited: Vec<String>,
+    /// Where it was downloaded from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<Source>,
 }
 
 impl PushArgs {
     /// Brings a version into the cluster, and waits until it serves.
     pub(super) fn run(self) -> Outcome {
-        let Self { path, name, version, no_inherit, force, connect, format: FormatArgs { output } } = self;
+        let Self { path, name, version, no_inherit, force, connect, format: FormatArgs { output }, source } =
+            self;
         let what = format!("{} cannot be pushed", path.display());
         let wrong = |why: String, remedy: &str| Failure::new(Exit::Failure, what.clone(), why, remedy);
         let LocalVersion { name: own_name, mut files } =
@@ -117,6 +124,7 @@ impl PushArgs {
                 member,
                 bytes: push.manifest.bytes(),
                 inherited: inheritance.as_ref().map(Inheritance::names).unwrap_or_default(),
+                source,
             };
             pushed.print(output, inheritance.map(|inheritance| inheritance.from), newer)
         })
