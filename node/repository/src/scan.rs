@@ -6,13 +6,17 @@
 
 mod contents;
 mod external;
+mod labels;
 mod reader;
 mod rules;
+mod tabular;
 mod tensor;
+#[cfg(test)]
+mod tests;
 mod walk;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{File, OpenOptions},
     io::{self, Read},
     os::unix::fs::OpenOptionsExt as _,
@@ -61,9 +65,15 @@ pub struct ScannedModel {
     /// Whether it scales numbers by everything that runs at once, so that a row's result depends on its batch.
     #[serde(default)]
     pub is_dynamically_quantized: bool,
-    /// The classes of a classifier of `ai.onnx.ml`, in the order of its scores.
+    /// Whether it is a classical model: of scikit-learn, or with an estimator of `ai.onnx.ml`.
+    #[serde(default)]
+    pub is_classical: bool,
+    /// The classes of a classical model, in the order of its scores; empty where they are unknown.
     #[serde(default)]
     pub class_labels: Vec<String>,
+    /// The inputs in which NaN means a missing value: it reaches only imputers, and trees with a rule for it.
+    #[serde(default)]
+    pub nullable_inputs: BTreeSet<String>,
     /// Of a language model in a GGUF file.
     #[serde(default)]
     pub gguf: Option<GgufFacts>,
@@ -118,11 +128,13 @@ pub fn scan(model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanErro
         external: weights.into_iter().map(|weights| weights.path).collect(),
         domains: found.opsets.into_iter().collect(),
         ir_version: found.ir_version,
+        is_classical: found.tabular.is_classical(&found.producer),
         producer: found.producer,
         weight_bytes: found.weight_bytes,
         metadata: found.metadata,
-        is_dynamically_quantized: false,
-        class_labels: Vec::new(),
+        is_dynamically_quantized: found.is_dynamically_quantized,
+        class_labels: found.tabular.class_labels(),
+        nullable_inputs: found.tabular.into_nullable_inputs(),
         gguf: None,
     })
 }

@@ -6,6 +6,7 @@ use super::{
     external::{External, FILES_MAX},
     reader::Stop,
     rules::product,
+    tabular::{TabularAttributes, TabularGraph},
     tensor::{Tensor, named, shown},
 };
 
@@ -15,9 +16,6 @@ pub(super) const NODES_MAX: u64 = 1_000_000;
 
 /// Most operators of foreign domains that are told apart.
 const FOREIGN_MAX: usize = 1024;
-
-/// Most inputs of a node that are looked at: those that say a size are among the first three.
-pub(super) const INPUTS_SEEN: usize = 3;
 
 /// Longest path that an `EPContext` may name, which is the longest that Linux takes.
 pub(super) const CONTEXT_BYTES_MAX: usize = 4096;
@@ -45,7 +43,7 @@ pub(super) enum Size {
     /// The product of a constant's elements.
     Shape(u64),
     /// From, to and step of a range.
-    Range([u64; INPUTS_SEEN]),
+    Range([u64; 3]),
     /// In the node itself.
     Elements(u64),
 }
@@ -82,6 +80,8 @@ pub(super) struct FileContents {
     pub(super) made: Vec<DerivedTensor>,
     pub(super) nodes: u64,
     pub(super) tensors: u64,
+    pub(super) is_dynamically_quantized: bool,
+    pub(super) tabular: TabularGraph,
 }
 
 /// An operator's identity, by which a function of the file is called.
@@ -122,11 +122,16 @@ pub(super) struct Node {
     pub(super) lies_apart: bool,
     /// Whether an attribute is the caller's: of the function in which the node is.
     pub(super) refers: bool,
+    pub(super) tabular: TabularAttributes,
 }
 
 impl FileContents {
     /// Keeps of a node what the rules need.
-    pub(super) fn note(&mut self, node: Node) -> Result<(), Stop> {
+    pub(super) fn note(&mut self, mut node: Node) -> Result<(), Stop> {
+        // DynamicQuantizeLinear, and its fusions with MatMul and LSTM.
+        self.is_dynamically_quantized |= node.operator.starts_with("DynamicQuantize");
+        let attributes = std::mem::take(&mut node.tabular);
+        self.tabular.add_node(&node, attributes, &self.producer);
         let input = |at: usize| node.inputs.get(at).copied().unwrap_or_default();
         let mut made = |operator, width, size| self.made.push(DerivedTensor { operator, width, size });
         match node.operator.as_str() {

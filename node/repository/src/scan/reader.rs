@@ -34,13 +34,20 @@ pub(super) struct Span {
     depth: u32,
 }
 
+impl Span {
+    /// Whether it is a field of the outermost message.
+    pub(super) fn is_top_level(self) -> bool {
+        self.depth == 1
+    }
+}
+
 /// A field's value. What lies in a span has not been read yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Value {
     /// A whole number or an enumeration.
     Number(u64),
-    /// Four or eight bytes: a float, which nothing here looks at.
-    Fixed,
+    /// Four or eight bytes: the bits of a float.
+    Fixed(u64),
     /// A text, bytes, a message or packed numbers.
     Span(Span),
 }
@@ -99,7 +106,7 @@ impl<R: Read> Reader<R> {
     /// Passes over what nobody wants.
     pub(super) fn pass(&mut self, value: Value) -> Result<(), Stop> {
         match value {
-            Value::Number(_) | Value::Fixed => Ok(()),
+            Value::Number(_) | Value::Fixed(_) => Ok(()),
             Value::Span(span) => self.chunks(span, |_| {}),
         }
     }
@@ -206,8 +213,11 @@ impl<R: Read> Reader<R> {
     }
 
     fn fixed(&mut self, bytes: u32, within: Span) -> Result<Value, Stop> {
-        (0..bytes).try_for_each(|_| self.byte(within.end).map(drop))?;
-        Ok(Value::Fixed)
+        let mut bits = 0;
+        for at in 0..bytes {
+            bits |= u64::from(self.byte(within.end)?) << (8 * at);
+        }
+        Ok(Value::Fixed(bits))
     }
 
     fn span(&mut self, within: Span) -> Result<Span, Stop> {

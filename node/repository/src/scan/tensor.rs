@@ -7,6 +7,7 @@ use std::{
 
 use super::{
     external::External,
+    labels::{CLASS_BYTES_MAX, CLASSES_MAX, Labels},
     reader::{Reader, Span, Stop, Value},
 };
 
@@ -25,6 +26,9 @@ const SHOWN_CHARS_MAX: usize = 64;
 
 /// ONNX's number for whole numbers of 64 bits, which shapes are of.
 pub(super) const INT64: u64 = 7;
+
+/// ONNX's number for whole numbers of 32 bits.
+const INT32: u64 = 6;
 
 /// ONNX's number for texts.
 const STRING: u64 = 8;
@@ -49,6 +53,7 @@ pub(super) struct Tensor {
     /// Elements in the fields of their own types, and the first of the whole numbers.
     values: u64,
     numbers: Vec<i64>,
+    labels: Labels,
     /// Bytes of those fields.
     value_bytes: u64,
     /// What is said about a file, by key.
@@ -81,13 +86,13 @@ impl Tensor {
             }
             (9, Value::Span(span)) => {
                 self.raw = reader.length(span);
-                self.raw_head = reader.head(span, NUMBERS_MAX * 8)?;
+                self.raw_head = reader.head(span, CLASSES_MAX * 8)?;
             }
             // Of texts, each is a field of its own.
             (6, Value::Span(span)) => {
                 self.values += 1;
                 self.value_bytes += reader.length(span);
-                reader.pass(value)?;
+                self.labels.add_string(reader.head(span, CLASS_BYTES_MAX + 1)?);
             }
             (4 | 10, Value::Span(span)) => {
                 let bytes = reader.length(span);
@@ -97,15 +102,17 @@ impl Tensor {
             }
             (5 | 7 | 11, Value::Span(span)) => {
                 self.value_bytes += reader.length(span);
-                let (count, first) = reader.numbers(span, NUMBERS_MAX)?;
+                let (count, first) = reader.numbers(span, CLASSES_MAX)?;
+                self.labels.add_integers(count, &first);
                 self.values += count;
                 first.into_iter().for_each(|number| self.number(number));
             }
             (5 | 7 | 11, Value::Number(value)) => {
                 (self.values, self.value_bytes) = (self.values + 1, self.value_bytes + 8);
                 self.number(value.cast_signed());
+                self.labels.add_integers(1, &[value.cast_signed()]);
             }
-            (4 | 10, Value::Fixed) => {
+            (4 | 10, Value::Fixed(_)) => {
                 (self.values, self.value_bytes) = (self.values + 1, self.value_bytes + 8);
             }
             (13, Value::Span(span)) => {
@@ -234,10 +241,29 @@ impl Tensor {
         if self.kind != INT64 {
             return None;
         }
-        let raw: Vec<i64> =
-            self.raw_head.as_chunks::<8>().0.iter().map(|bytes| i64::from_le_bytes(*bytes)).collect();
-        let numbers = if self.raw > 0 { raw } else { self.numbers.clone() };
+        let numbers = if self.raw > 0 { self.raw_integers() } else { self.numbers.clone() };
         numbers.get(..elements).map(<[i64]>::to_vec)
+    }
+
+    /// Its elements, if it is a list of integers or strings: the classes of a classifier, perhaps.
+    pub(super) fn take_labels(&mut self) -> Option<Labels> {
+        if self.dims.len() != 1 || !matches!(self.kind, INT32 | INT64 | STRING) {
+            return None;
+        }
+        let mut labels = std::mem::take(&mut self.labels);
+        if self.kind != STRING {
+            labels.add_integers(self.raw / (self.bits() / 8), &self.raw_integers());
+        }
+        Some(labels)
+    }
+
+    /// The first elements of `raw_data`, for INT32 and INT64.
+    fn raw_integers(&self) -> Vec<i64> {
+        if self.kind == INT32 {
+            self.raw_head.as_chunks().0.iter().map(|bytes| i32::from_le_bytes(*bytes).into()).collect()
+        } else {
+            self.raw_head.as_chunks().0.iter().map(|bytes| i64::from_le_bytes(*bytes)).collect()
+        }
     }
 }
 

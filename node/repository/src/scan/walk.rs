@@ -5,9 +5,11 @@
 use std::io::Read;
 
 use super::{
-    contents::{Body, CONTEXT_BYTES_MAX, FileContents, INPUTS_SEEN, NODES_MAX, Node, operator},
+    contents::{Body, CONTEXT_BYTES_MAX, FileContents, NODES_MAX, Node, operator},
+    labels::{CLASS_BYTES_MAX, CLASSES_MAX, Labels},
     reader::{Reader, Span, Stop, Value},
     rules::MADE_BYTES_MAX,
+    tabular::NODE_INPUTS_MAX,
     tensor::{NAME_BYTES_MAX, NUMBERS_MAX, Tensor, named},
 };
 
@@ -50,6 +52,9 @@ struct Attribute {
     int: Option<i64>,
     ints: Vec<i64>,
     many_ints: bool,
+    has_nonzero_int: bool,
+    is_nan: bool,
+    labels: Labels,
     tensor: Option<Tensor>,
     text: Option<Vec<u8>>,
     refers: bool,
@@ -167,16 +172,40 @@ impl<R: Read> Walk<'_, R> {
             match (number, value) {
                 (1, Value::Span(span)) => self.node(span, body)?,
                 (5, Value::Span(span)) => {
-                    let tensor = self.tensor(span)?;
+                    let mut tensor = self.tensor(span)?;
+                    if let Some(labels) = tensor.take_labels() {
+                        self.found.tabular.add_constant(&tensor.name, labels, &self.found.producer);
+                    }
                     if let Some(numbers) = tensor.small() {
                         self.found.constant(named(&tensor.name), &numbers);
                     }
+                }
+                // Those of a subgraph are not the model's.
+                (11, Value::Span(value)) if span.is_top_level() => {
+                    let name = self.value_info(value)?;
+                    self.found.tabular.add_input(name);
+                }
+                (12, Value::Span(value)) if span.is_top_level() => {
+                    let name = self.value_info(value)?;
+                    self.found.tabular.add_output(&name);
                 }
                 (15, Value::Span(span)) => self.sparse(span)?,
                 (_, value) => self.reader.pass(value)?,
             }
         }
         Ok(())
+    }
+
+    /// The name in a `ValueInfoProto`.
+    fn value_info(&mut self, span: Span) -> Result<String, Stop> {
+        let mut name = Vec::new();
+        while let Some((number, value)) = self.reader.field(span)? {
+            match (number, value) {
+                (1, Value::Span(span)) => name = self.reader.head(span, NAME_BYTES_MAX)?,
+                (_, value) => self.reader.pass(value)?,
+            }
+        }
+        Ok(String::from_utf8_lossy(&name).into_owned())
     }
 
     fn tensor(&mut self, span: Span) -> Result<Tensor, Stop> {
@@ -235,7 +264,7 @@ impl<R: Read> Walk<'_, R> {
         let mut node = Node::default();
         while let Some((number, value)) = self.reader.field(span)? {
             match (number, value) {
-                (1, Value::Span(span)) if node.inputs.len() < INPUTS_SEEN => {
+                (1, Value::Span(span)) if node.inputs.len() < NODE_INPUTS_MAX => {
                     node.inputs.push(self.name_of_value(span)?);
                 }
                 (2, Value::Span(span)) if node.output.is_none() => {
@@ -270,6 +299,7 @@ impl<R: Read> Walk<'_, R> {
                 (1, Value::Span(span)) => {
                     attribute.name = self.reader.text(span, NAME_BYTES_MAX, "the name of an attribute")?;
                 }
+                (2, Value::Fixed(bits)) => attribute.is_nan = f32::from_bits(bits as u32).is_nan(),
                 (3, Value::Number(int)) => attribute.int = Some(int.cast_signed()),
                 (4, Value::Span(span)) => {
                     attribute.text = Some(self.reader.head(span, CONTEXT_BYTES_MAX + 1)?);
@@ -279,8 +309,11 @@ impl<R: Read> Walk<'_, R> {
                 (6 | 11, Value::Span(span)) => self.graph(span, body)?,
                 (8, Value::Number(int)) => attribute.ints(1, &[int.cast_signed()]),
                 (8, Value::Span(span)) => {
-                    let (count, first) = self.reader.numbers(span, NUMBERS_MAX)?;
+                    let (count, first) = self.reader.numbers(span, CLASSES_MAX)?;
                     attribute.ints(count, &first);
+                }
+                (9, Value::Span(span)) => {
+                    attribute.labels.add_string(self.reader.head(span, CLASS_BYTES_MAX + 1)?);
                 }
                 (21, value) => {
                     attribute.refers = true;
@@ -296,6 +329,8 @@ impl<R: Read> Walk<'_, R> {
 
 impl Attribute {
     fn ints(&mut self, count: u64, first: &[i64]) {
+        self.labels.add_integers(count, first);
+        self.has_nonzero_int |= first.iter().any(|int| *int != 0);
         self.ints.extend_from_slice(first);
         self.many_ints |= (first.len() as u64) < count || self.ints.len() > NUMBERS_MAX;
         self.ints.truncate(NUMBERS_MAX);
@@ -312,6 +347,11 @@ impl Node {
             // Several are one too many; which of them counts is the reader's choice.
             "ep_cache_context" if self.contexts.len() < CONTEXTS_SEEN => self.contexts.extend(attribute.text),
             "embed_mode" => self.lies_apart |= attribute.int == Some(0),
+            "classlabels_strings" | "classlabels_int64s" | "classlabels_ints" => {
+                self.tabular.classes = attribute.labels;
+            }
+            "replaced_value_float" => self.tabular.replaces_nan = attribute.is_nan,
+            "nodes_missing_value_tracks_true" => self.tabular.routes_nan = attribute.has_nonzero_int,
             _ => {}
         }
     }

@@ -1,0 +1,47 @@
+//! The elements of an attribute or a tensor, kept while they are few enough to be a classifier's classes.
+
+/// Most classes that are kept: classifiers of tables have tens, and every row of a response names all of them.
+pub(super) const CLASSES_MAX: usize = 10_000;
+
+/// Longest class name that is kept, in bytes: twice the longest label of ImageNet.
+pub(super) const CLASS_BYTES_MAX: usize = 256;
+
+/// Integers or strings, all or none: a truncated list would give scores the wrong names.
+#[derive(Debug, Default)]
+pub(super) struct Labels {
+    integers: Vec<i64>,
+    strings: Vec<String>,
+    is_incomplete: bool,
+}
+
+impl Labels {
+    /// Adds `count` integers, of which `first` were read.
+    pub(super) fn add_integers(&mut self, count: u64, first: &[i64]) {
+        self.is_incomplete |= (first.len() as u64) < count || self.integers.len() + first.len() > CLASSES_MAX;
+        if !self.is_incomplete {
+            self.integers.extend_from_slice(first);
+        }
+    }
+
+    pub(super) fn add_string(&mut self, bytes: Vec<u8>) {
+        match String::from_utf8(bytes) {
+            Ok(name) if name.len() <= CLASS_BYTES_MAX && self.strings.len() < CLASSES_MAX => {
+                self.strings.push(name);
+            }
+            _ => self.is_incomplete = true,
+        }
+    }
+
+    pub(super) fn sorted(mut self) -> Self {
+        self.integers.sort_unstable();
+        self.strings.sort_unstable();
+        self
+    }
+
+    pub(super) fn into_names(self) -> Vec<String> {
+        if self.is_incomplete {
+            return Vec::new();
+        }
+        self.integers.iter().map(i64::to_string).chain(self.strings).collect()
+    }
+}
