@@ -1,0 +1,184 @@
+//! Rows of a table in, classes or values out: models of scikit-learn, XGBoost and LightGBM.
+//!
+//! ```text
+//!   bytes ─> `document` ─┬─> `json` ────────────┬─> rows ─> `inputs` ─> session, once a chunk ─> `response`
+//!                        └─> `layout` ─> `csv` ─┘
+//! ```
+//!
+//! `columns` matches names and `cell` reads values, for both formats. Every row is read before the first one runs.
+
+mod cell;
+mod columns;
+mod csv;
+mod document;
+mod inputs;
+mod json;
+mod layout;
+mod number;
+mod outputs;
+mod records;
+mod response;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use lineside_node_repository::settings::{SettingError, effective::Section};
+use lineside_node_runtime::backend::RunError;
+use lineside_wire::{
+    Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskInfo, Tensor, bytes_elements, bytes_tensor,
+};
+
+pub use self::document::rejection;
+pub(crate) use self::settings::Table;
+use self::{
+    cell::Row,
+    inputs::Inputs,
+    number::Decimal,
+    outputs::Outputs,
+    response::{Response, ScoreFilter},
+};
+use crate::{
+    ModelContext, TaskContext, TaskError, invalid,
+    kind::{Handler, TaskKind, TaskRequest},
+    only_input,
+    origins::Origins,
+    wanted, whole,
+};
+
+/// Largest `top_k`, as for images.
+const TOP_K_MAX: u32 = 1000;
+
+/// The origin of what the model's own file supplies.
+const GRAPH: &str = "the ONNX graph";
+
+#[derive(Debug)]
+struct TableHandler {
+    inputs: Inputs,
+    outputs: Outputs,
+    decimal: Option<Decimal>,
+}
+
+#[derive(Debug)]
+struct TableRequest {
+    document: Tensor,
+    content_type: String,
+    filter: ScoreFilter,
+}
+
+impl TaskKind for Table {
+    const TASK: Task = Task::Predict;
+    const SECTION: &str = TaskInfo::TABLE;
+    const INPUT: &str = "a table";
+    const INPUTS: &str = "tables";
+
+    fn files(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn sections(settings: Option<&Self>) -> Vec<Section> {
+        settings::sections(settings)
+    }
+
+    fn is_implied(model: ModelContext<'_>) -> bool {
+        model.graph.is_classical && model.signature.inputs.iter().all(|input| input.shape.len() <= 2)
+    }
+
+    fn complete(&mut self, model: ModelContext<'_>, origins: &mut Origins) -> Result<(), SettingError> {
+        origins.fill("table.columns", &mut self.columns, inputs::column_names(model), GRAPH);
+        origins.fill("table.allow_missing", &mut self.allow_missing, inputs::allows_missing(model), GRAPH);
+        origins.fill("table.labels", &mut self.labels, outputs::graph_classes(model), GRAPH);
+        let output = outputs::default_output(model).map(|at| model.signature.outputs[at].name.clone());
+        origins.fill("table.output", &mut self.output, output, GRAPH);
+        Ok(())
+    }
+
+    fn load(&self, model: ModelContext<'_>) -> Result<Arc<dyn Handler>, SettingError> {
+        let (inputs, outputs) = (Inputs::new(self, model)?, Outputs::new(self, model)?);
+        Ok(Arc::new(TableHandler { inputs, outputs, decimal: self.decimal }))
+    }
+}
+
+impl Handler for TableHandler {
+    fn kind(&self) -> &'static str {
+        if self.outputs.is_classifier() { "tabular classification" } else { "tabular regression" }
+    }
+
+    fn accept(
+        self: Arc<Self>,
+        model: &ModelName,
+        params: &InferParams,
+        given: Vec<Tensor>,
+    ) -> Result<TaskRequest, Fault> {
+        let (_, document) = only_input(model, Task::Predict, &[Task::DOCUMENT, Task::IMAGE], given)?;
+        if document.shape.elements() != 1 {
+            let shape = document.shape.dims();
+            return Err(invalid(format!("{model} takes one table a call, but the shape {shape:?} was sent")));
+        }
+        wanted(model, Task::Predict, &[Task::PREDICTION], &params.outputs)?;
+        let content_type = match params.parameters.get(Task::CONTENT_TYPE) {
+            None => String::new(),
+            Some(Parameter::Text(text)) => text.to_ascii_lowercase(),
+            Some(_) => return Err(invalid("the parameter content_type is a string, as text/csv".to_owned())),
+        };
+        let top_k = whole(params, "top_k", TOP_K_MAX)?.map(|count| count as usize);
+        let filter = ScoreFilter { top_k, threshold: crate::number(params, "threshold")? };
+        let request = TableRequest { document, content_type, filter };
+        Ok(TaskRequest(Box::new(move |turn| self.run(&request, turn))))
+    }
+
+    fn probe(&mut self, turn: &mut TaskContext<'_>) -> Result<Vec<String>, SettingError> {
+        let rows = [self.inputs.sample_row()];
+        // A model may reject made-up values, such as an unknown category, and still serve real ones.
+        if let Ok(outputs) = self.infer(&rows, turn) {
+            Response::new(&self.outputs, ScoreFilter::default()).check_sample(&outputs)?;
+        }
+        Ok(Vec::new())
+    }
+}
+
+impl TableHandler {
+    fn run(&self, request: &TableRequest, turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
+        let rows = turn.prepare(|| self.read(request)).map_err(TaskError::Sent)?;
+        let mut response = Response::new(&self.outputs, request.filter);
+        for chunk in rows.chunks(self.inputs.chunk_rows) {
+            let outputs = self.infer(chunk, turn).map_err(|error| self.explain(error, chunk, turn))?;
+            turn.finish(|| response.append(chunk, &outputs))?;
+        }
+        let bytes = bytes_tensor([&response.finish()[..]]).map_err(RunError::from)?;
+        let tensor = Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![1], bytes.into());
+        Ok(vec![tensor.map_err(RunError::from)?])
+    }
+
+    fn read(&self, request: &TableRequest) -> Result<Vec<Row>, String> {
+        let elements = bytes_elements(&request.document.bytes, 1).map_err(|error| error.to_string())?;
+        document::read(elements[0], &request.content_type, &self.inputs.columns, self.decimal)
+    }
+
+    fn infer(&self, rows: &[Row], turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
+        let inputs = turn.prepare(|| self.inputs.tensors(rows))?;
+        turn.run(&inputs, &self.outputs.wanted(), rows.len() as u64)
+    }
+
+    /// ONNX Runtime's one-hot encoder names neither row nor value when it fails. Bisection finds the row.
+    fn explain(&self, error: TaskError, mut rows: &[Row], turn: &mut TaskContext<'_>) -> TaskError {
+        let is_unknown_category = |error: &TaskError| matches!(error, TaskError::Run(RunError::Failed(reason)) if reason.contains("Unknown Category"));
+        if !is_unknown_category(&error) {
+            return error;
+        }
+        while rows.len() > 1 {
+            let (first, second) = rows.split_at(rows.len() / 2);
+            rows = match self.infer(first, turn) {
+                Ok(_) => second,
+                Err(error) if is_unknown_category(&error) => first,
+                Err(error) => return error,
+            };
+        }
+        TaskError::Sent(format!(
+            "{} has a category that the model was not trained on: check its spelling, or train with \
+             handle_unknown=\"ignore\"",
+            rows[0].position
+        ))
+    }
+}

@@ -1,0 +1,154 @@
+//! The values of a row, and how a cell becomes one of its column's type. Pure.
+
+use std::fmt;
+
+use lineside_node_repository::clipped;
+use lineside_wire::Datatype;
+use unicode_normalization_alignments::UnicodeNormalization as _;
+
+/// Longest name or cell in a message, in characters.
+const QUOTED_CHARS_MAX: usize = 40;
+
+/// What pandas, R, databases and Excel (in English and German) write for a missing number.
+const MISSING: [&str; 9] = ["", "nan", "na", "n/a", "<na>", "null", "none", "#n/a", "#nv"];
+
+/// Excel writes booleans in the language of its user.
+const TRUE: [&str; 3] = ["true", "wahr", "vrai"];
+const FALSE: [&str; 3] = ["false", "falsch", "faux"];
+
+/// Above this, a double no longer holds every integer.
+const EXACT_INTEGER_MAX: f64 = (1_u64 << 53) as f64;
+
+/// A cell, in the type of its column.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Value {
+    Float(f64),
+    /// Also a boolean, as 0 or 1.
+    Integer(i64),
+    Text(String),
+}
+
+/// A row, with a value for each of the model's columns in the model's order.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Row {
+    pub(super) position: Position,
+    pub(super) values: Vec<Value>,
+}
+
+/// Where the sender finds a row. Counted from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Position {
+    Line(usize),
+    Row(usize),
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Line(line) => write!(f, "line {line}"),
+            Self::Row(row) => write!(f, "row {row}"),
+        }
+    }
+}
+
+/// What a column takes. Its methods return the reason where a cell does not fit.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ColumnType {
+    pub(super) datatype: Datatype,
+    pub(super) is_nullable: bool,
+}
+
+impl ColumnType {
+    pub(super) const SUPPORTED: [Datatype; 6] =
+        [Datatype::Fp32, Datatype::Fp64, Datatype::Int64, Datatype::Int32, Datatype::Bool, Datatype::Bytes];
+
+    pub(super) fn is_text(self) -> bool {
+        self.datatype == Datatype::Bytes
+    }
+
+    pub(super) fn missing(self) -> Result<Value, String> {
+        match self.datatype {
+            Datatype::Fp32 | Datatype::Fp64 if self.is_nullable => Ok(Value::Float(f64::NAN)),
+            Datatype::Bytes if self.is_nullable => Ok(Value::Text(String::new())),
+            Datatype::Fp32 | Datatype::Fp64 | Datatype::Bytes => {
+                Err("the value is missing, and the model takes no missing values there: fill it in, or train with an \
+                     imputer (see allow_missing in [table])"
+                    .to_owned())
+            }
+            datatype => Err(format!("the value is missing, which {datatype} cannot express: fill it in")),
+        }
+    }
+
+    /// Reads a cell. `normalize` gives a number in Rust's notation.
+    pub(super) fn parse(
+        self,
+        cell: &str,
+        normalize: impl FnOnce(&str) -> Result<String, String>,
+    ) -> Result<Value, String> {
+        let trimmed = cell.trim();
+        if self.is_text() {
+            // "NA" and "None" may be categories.
+            let is_missing = trimmed.is_empty() || matches!(trimmed, "#N/A" | "#NV");
+            return if is_missing { self.missing() } else { Ok(Value::Text(composed(cell))) };
+        }
+        if is_one_of(trimmed, &MISSING) {
+            self.missing()
+        } else if is_one_of(trimmed, &TRUE) {
+            self.number("1")
+        } else if is_one_of(trimmed, &FALSE) {
+            self.number("0")
+        } else {
+            self.number(&normalize(trimmed)?)
+        }
+    }
+
+    fn number(self, normal: &str) -> Result<Value, String> {
+        let float: f64 = normal.parse().map_err(|_| not_a_number(normal))?;
+        let integer = || {
+            let is_whole = float.fract() == 0.0 && float.abs() < EXACT_INTEGER_MAX;
+            normal.parse().ok().or(is_whole.then_some(float as i64))
+        };
+        let within = |min: i64, max: i64| integer().filter(|it| (min..=max).contains(it)).map(Value::Integer);
+        let (value, expected) = match self.datatype {
+            Datatype::Bool => (within(0, 1), "true, false, 1 or 0"),
+            Datatype::Int32 => (within(i32::MIN.into(), i32::MAX.into()), "a whole number of 32 bits"),
+            Datatype::Int64 => (within(i64::MIN, i64::MAX), "a whole number of 64 bits"),
+            Datatype::Fp32 => ((float as f32).is_finite().then_some(Value::Float(float)), "a finite FP32"),
+            _ => (float.is_finite().then_some(Value::Float(float)), "a finite FP64"),
+        };
+        value.ok_or_else(|| format!("the model takes {expected}, not {}", quoted(normal)))
+    }
+}
+
+/// Whether a cell is a word that a column of numbers takes.
+pub(super) fn is_keyword(cell: &str) -> bool {
+    is_one_of(cell, &MISSING) || is_one_of(cell, &TRUE) || is_one_of(cell, &FALSE)
+}
+
+pub(super) fn is_one_of(text: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| text.eq_ignore_ascii_case(word))
+}
+
+pub(super) fn not_a_number(cell: &str) -> String {
+    if cell.starts_with('#') {
+        format!("{} is a spreadsheet error: correct the formula, or clear the cell", quoted(cell))
+    } else {
+        format!("{} is not a number: write digits without a unit, as -12.5", quoted(cell))
+    }
+}
+
+/// Joins letters and accents that macOS stores apart. Other texts stay as they are: NFC also replaces signs such as ohm.
+pub(super) fn composed(text: &str) -> String {
+    if text
+        .contains(|c| matches!(c, '\u{300}'..='\u{36f}' | '\u{1161}'..='\u{11c2}' | '\u{3099}' | '\u{309a}'))
+    {
+        text.nfc().map(|(c, _)| c).collect()
+    } else {
+        text.to_owned()
+    }
+}
+
+/// A name or a cell as a message shows it.
+pub(super) fn quoted(text: &str) -> String {
+    format!("{:?}", clipped(text, QUOTED_CHARS_MAX))
+}

@@ -1,0 +1,138 @@
+//! The model's inputs as columns, and rows as its tensors. Pure.
+
+use std::ops::Range;
+
+use lineside_node_repository::settings::SettingError;
+use lineside_node_runtime::backend::RunError;
+use lineside_wire::{Datatype, Tensor, TensorSpec, bytes_tensor};
+
+use super::{
+    cell::{ColumnType, Position, Row, Value},
+    columns::{COLUMNS_MAX, Columns},
+    settings::{Table, check_names},
+};
+use crate::ModelContext;
+
+/// Most rows and values in one run: milliseconds for a forest, so that a caller who left is noticed soon.
+const CHUNK_ROWS_MAX: usize = 1024;
+const CHUNK_VALUES_MAX: usize = 1 << 18;
+
+const KEY: &str = "table.columns";
+
+#[derive(Debug)]
+pub(super) struct Inputs {
+    pub(super) columns: Columns,
+    /// Rows in one run.
+    pub(super) chunk_rows: usize,
+    /// Each input, and the columns that it takes.
+    specs: Vec<(TensorSpec, Range<usize>)>,
+}
+
+/// The inputs' names, where the model has one input for each column.
+pub(super) fn column_names(model: ModelContext<'_>) -> Option<Vec<String>> {
+    let inputs = &model.signature.inputs;
+    // The name of a single input is the converter's, such as `X`.
+    let are_columns = inputs.len() > 1 && inputs.iter().all(|spec| matches!(spec.shape[..], [_] | [_, 1]));
+    are_columns.then(|| inputs.iter().map(|spec| spec.name.clone()).collect())
+}
+
+/// Whether the graph handles missing values, if that is the same for all inputs.
+pub(super) fn allows_missing(model: ModelContext<'_>) -> Option<bool> {
+    let mut each = model.signature.inputs.iter().map(|spec| is_nullable(spec, model));
+    let first = each.next()?;
+    each.all(|other| other == first).then_some(first)
+}
+
+fn is_nullable(spec: &TensorSpec, model: ModelContext<'_>) -> bool {
+    model.graph.is_classical && model.graph.nullable_inputs.contains(&spec.name)
+}
+
+impl Inputs {
+    pub(super) fn new(settings: &Table, model: ModelContext<'_>) -> Result<Self, SettingError> {
+        let inputs = &model.signature.inputs;
+        let named = settings.columns.as_ref().map(Vec::len);
+        let (mut types, mut specs) = (Vec::new(), Vec::new());
+        for spec in inputs {
+            let start = types.len();
+            let end = start.saturating_add(width(spec, named.filter(|_| inputs.len() == 1))?);
+            if end > COLUMNS_MAX {
+                return Err(SettingError::new(
+                    KEY,
+                    format!("the model takes more than {COLUMNS_MAX} columns"),
+                ));
+            }
+            let is_nullable = settings.allow_missing.unwrap_or_else(|| is_nullable(spec, model));
+            types.resize(end, ColumnType { datatype: spec.datatype, is_nullable });
+            specs.push((spec.clone(), start..end));
+        }
+        let count = types.len();
+        if let Some(names) = &settings.columns {
+            check_names(names, KEY)?;
+        }
+        match named {
+            Some(named) if named != count => {
+                return Err(SettingError::new(
+                    KEY,
+                    format!("has {named} names, but the model takes {count} columns"),
+                ));
+            }
+            _ if count == 0 => return Err(SettingError::new(KEY, "the model takes no columns")),
+            _ => {}
+        }
+        // Dynamic quantization would make a row's result depend on its neighbours.
+        let runs_alone = model.graph.is_dynamically_quantized || inputs.iter().any(|spec| spec.shape[0] == 1);
+        let chunk_rows = if runs_alone { 1 } else { CHUNK_ROWS_MAX.min(CHUNK_VALUES_MAX / count) };
+        Ok(Self { columns: Columns { types, names: settings.columns.clone() }, chunk_rows, specs })
+    }
+
+    /// A row of ones, for the probe.
+    pub(super) fn sample_row(&self) -> Row {
+        let values = self.columns.types.iter().map(|column| match column.datatype {
+            Datatype::Bytes => Value::Text("1".to_owned()),
+            Datatype::Fp32 | Datatype::Fp64 => Value::Float(1.0),
+            _ => Value::Integer(1),
+        });
+        Row { position: Position::Row(1), values: values.collect() }
+    }
+
+    pub(super) fn tensors(&self, rows: &[Row]) -> Result<Vec<Tensor>, RunError> {
+        let tensor = |(spec, columns): &(TensorSpec, Range<usize>)| {
+            let mut bytes = Vec::new();
+            // The reader has checked that each value is in the range of its type.
+            for value in rows.iter().flat_map(|row| &row.values[columns.clone()]) {
+                match (value, spec.datatype) {
+                    (Value::Float(float), Datatype::Fp32) => bytes.extend((*float as f32).to_le_bytes()),
+                    (Value::Float(float), _) => bytes.extend(float.to_le_bytes()),
+                    (Value::Integer(integer), Datatype::Bool) => bytes.push(u8::from(*integer != 0)),
+                    (Value::Integer(integer), Datatype::Int32) => {
+                        bytes.extend((*integer as i32).to_le_bytes());
+                    }
+                    (Value::Integer(integer), _) => bytes.extend(integer.to_le_bytes()),
+                    (Value::Text(text), _) => bytes.extend(bytes_tensor([text.as_bytes()])?),
+                }
+            }
+            let dims = [rows.len() as u64, columns.len() as u64][..spec.shape.len()].to_vec();
+            Ok(Tensor::new(spec.name.clone(), spec.datatype, dims, bytes.into())?)
+        };
+        self.specs.iter().map(tensor).collect()
+    }
+}
+
+/// The number of columns that an input takes. `named` counts where its shape leaves that open.
+fn width(spec: &TensorSpec, named: Option<usize>) -> Result<usize, SettingError> {
+    let TensorSpec { name, datatype, shape } = spec;
+    let reason = match shape[..] {
+        _ if !ColumnType::SUPPORTED.contains(datatype) => {
+            format!("the input {name:?} is {datatype}: a table fills FP32, FP64, INT32, INT64, BOOL or BYTES")
+        }
+        [-1 | 1] => return Ok(1),
+        [-1 | 1, width] => match usize::try_from(width).ok().or(named) {
+            Some(width) => return Ok(width),
+            None => format!(
+                "the input {name:?} leaves its number of columns open: name them with columns in [table]"
+            ),
+        },
+        _ => format!("the input {name:?} has the shape {shape:?}: export it as [None, columns]"),
+    };
+    Err(SettingError::new(KEY, reason))
+}

@@ -1,0 +1,168 @@
+//! Finds the delimiter and the header of a CSV file, by the columns that the model takes. Pure.
+
+use std::borrow::Cow;
+
+use super::{
+    cell::{Position, is_keyword, not_a_number},
+    columns::{Columns, locate},
+    number::Reading,
+    records::{Record, Records},
+};
+
+/// The comma is last: it also occurs in the numbers of files with another delimiter.
+const DELIMITERS: [char; 4] = ['\t', ';', '|', ','];
+
+/// Records among which the header is looked for. Test benches write some tens of lines about the run above it.
+const PREAMBLE_RECORDS_MAX: usize = 50;
+
+/// Where the model's columns are in a file.
+#[derive(Debug)]
+pub(super) struct Layout<'a> {
+    /// The records below the header.
+    pub(super) data: Records<'a>,
+    /// For each of the model's columns, its index in a record.
+    pub(super) indices: Vec<usize>,
+    /// Cells that a record needs.
+    pub(super) width: usize,
+    /// Cells that it may have, if the further ones are empty.
+    pub(super) width_max: usize,
+}
+
+/// Why a file does not fit with one delimiter, and how close it came.
+struct Miss {
+    /// Columns found by name, then cells.
+    closeness: (usize, usize),
+    reason: String,
+}
+
+impl<'a> Layout<'a> {
+    pub(super) fn find(text: &'a str, columns: &Columns) -> Result<Self, String> {
+        let candidates = match declared_delimiter(text) {
+            Some((delimiter, rest)) => vec![Records::new(rest, 2, delimiter)],
+            // Without a name to go by, "1,5" may as well be two columns.
+            None if columns.len() == 1 && columns.names.is_none() => vec![Records::new(text, 1, ',')],
+            None => DELIMITERS.map(|delimiter| Records::new(text, 1, delimiter)).into(),
+        };
+        let mut closest = Miss { closeness: (0, 0), reason: "the table is empty".to_owned() };
+        for records in candidates {
+            if let Some(layout) = Self::with_delimiter(records, columns, &mut closest)? {
+                return Ok(layout);
+            }
+        }
+        Err(closest.reason)
+    }
+
+    fn with_delimiter(
+        mut records: Records<'a>,
+        columns: &Columns,
+        closest: &mut Miss,
+    ) -> Result<Option<Self>, String> {
+        let mut miss = |closeness, reason| {
+            if closeness > closest.closeness {
+                *closest = Miss { closeness, reason };
+            }
+        };
+        let in_order = || (0..columns.len()).collect();
+        for at in 0..PREAMBLE_RECORDS_MAX {
+            let from_here = records.clone();
+            let record = match records.next() {
+                None => break,
+                Some(Ok(record)) => record,
+                Some(Err(reason)) => {
+                    miss((0, 1), reason);
+                    break;
+                }
+            };
+            let position = Position::Line(record.line);
+            match columns.names.as_ref().map(|names| locate(names, &record.cells)) {
+                Some(Ok(indices)) => return Ok(Some(Self::new(records, indices, &record))),
+                Some(Err(wrong)) => {
+                    miss((wrong.found, record.width()), format!("{position} {}", wrong.reason));
+                    // A header may consist of numbers, such as wavelengths.
+                    if wrong.found > 0 {
+                        continue;
+                    }
+                }
+                None if is_header(&record, columns) => {
+                    return Ok(Some(Self::new(records, in_order(), &record)));
+                }
+                None => miss((0, record.width()), mismatch(&record, columns)),
+            }
+            if is_data(&record, columns) {
+                // Rows above it may be a header with other names, or data with a mistake: none is dropped.
+                if at > 0 || (columns.len() == 1 && columns.names.is_some()) {
+                    break;
+                }
+                reject_numbered_header(&record)?;
+                return Ok(Some(Self::new(from_here, in_order(), &record)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn new(data: Records<'a>, indices: Vec<usize>, first: &Record<'_>) -> Self {
+        // A decimal comma without quotes shifts the cells, and an empty last one would hide that.
+        let width_max = if data.delimiter == ',' { first.cells.len() } else { usize::MAX };
+        Self { data, width: first.width().max(indices.len()), indices, width_max }
+    }
+}
+
+/// Excel's first line `sep=;`, and the text below it.
+fn declared_delimiter(text: &str) -> Option<(char, &str)> {
+    let (first, rest) = text.split_once('\n')?;
+    let declared = first.trim_start_matches('"').strip_prefix("sep=")?;
+    Some((declared.chars().next()?, rest))
+}
+
+/// The cells of a record that go to columns of numbers, if it is read by position.
+fn numeric_cells<'r>(record: &'r Record<'_>, columns: &'r Columns) -> impl Iterator<Item = &'r str> {
+    let cells = record.cells.iter().map(Cow::as_ref).zip(&columns.types);
+    cells.filter(|(_, column)| !column.is_text()).map(|(cell, _)| cell.trim())
+}
+
+fn is_number(cell: &str) -> bool {
+    is_keyword(cell) || Reading::of(cell) != Reading::Invalid
+}
+
+fn has_width(record: &Record<'_>, columns: &Columns) -> bool {
+    (record.width()..=record.cells.len()).contains(&columns.len())
+}
+
+/// Whether a record has words wherever the model takes numbers.
+fn is_header(record: &Record<'_>, columns: &Columns) -> bool {
+    has_width(record, columns)
+        && !numeric_cells(record, columns).any(is_number)
+        && numeric_cells(record, columns).any(|cell| cell.starts_with(char::is_alphabetic))
+}
+
+/// Whether a record has numbers wherever the model takes them. A title has only empty cells there.
+fn is_data(record: &Record<'_>, columns: &Columns) -> bool {
+    has_width(record, columns)
+        && numeric_cells(record, columns).all(is_number)
+        && numeric_cells(record, columns).any(|cell| !cell.is_empty())
+}
+
+/// Why a record is neither the header nor the first row of a model without names.
+fn mismatch(record: &Record<'_>, columns: &Columns) -> String {
+    let position = Position::Line(record.line);
+    if !has_width(record, columns) {
+        return columns.width_error(position, record.width());
+    }
+    let mut cells = record.cells.iter().zip(&columns.types);
+    match cells.position(|(cell, column)| !column.is_text() && !is_number(cell.trim())) {
+        Some(at) => columns.cell_error(position, at, &not_a_number(&record.cells[at])),
+        None => format!("{position} may be a header or data: name the columns with columns in [table]"),
+    }
+}
+
+/// pandas writes the header `0,1,2` for a frame without names. With fewer columns, that is too likely to be data.
+fn reject_numbered_header(record: &Record<'_>) -> Result<(), String> {
+    let cells = &record.cells[..record.width()];
+    if cells.len() >= 3 && cells.iter().enumerate().all(|(at, cell)| *cell == at.to_string()) {
+        let line = record.line;
+        return Err(format!(
+            "line {line} may be a header that numbers the columns: remove it, or write 0.0 if it is data"
+        ));
+    }
+    Ok(())
+}
