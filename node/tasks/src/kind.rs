@@ -18,10 +18,12 @@ use lineside_wire::{EffectiveSetting, Fault, InferParams, ModelName, Task, TaskI
 use serde::de::DeserializeOwned;
 use toml::Value;
 
-use crate::{ModelContext, TaskContext, TaskError, embed::Embed, origins::Origins, predict::Predict};
+use crate::{
+    ModelContext, TaskContext, TaskError, embed::Embed, origins::Origins, predict::Predict, table::Table,
+};
 
 /// Every task kind, in the order of their sections in the sample file.
-pub(crate) const KINDS: &[Kind] = &[Kind::of::<Predict>(), Kind::of::<Embed>()];
+pub(crate) const KINDS: &[Kind] = &[Kind::of::<Predict>(), Kind::of::<Embed>(), Kind::of::<Table>()];
 
 /// A task kind, implemented by the type of its section in `model.toml`.
 pub(crate) trait TaskKind: DeserializeOwned {

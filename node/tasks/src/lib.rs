@@ -40,6 +40,7 @@ mod numbers;
 mod origins;
 mod predict;
 mod scores;
+mod table;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -54,6 +55,8 @@ use tokio::time::Instant;
 
 pub use implied::TaskModel;
 pub use kind::{TaskRequest, check_sections, effective_settings, imply_task, sample_settings, schema};
+#[doc(hidden)]
+pub use table::rejection as table_rejection;
 
 use crate::check::{ShapeLimits, TensorRequest, check};
 use fitting::ModelContext;
