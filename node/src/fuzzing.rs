@@ -21,6 +21,14 @@ pub fn gguf(bytes: &[u8]) -> bool {
     is_taken(lineside_node_repository::gguf::refusal(bytes))
 }
 
+/// The bytes of a table in a request, CSV or JSON, likewise.
+///
+/// # Panics
+/// As [`model`].
+pub fn table(bytes: &[u8]) -> bool {
+    is_taken(lineside_node_tasks::table_rejection(bytes))
+}
+
 fn is_taken(reason: Option<String>) -> bool {
     let Some(reason) = reason else { return true };
     assert!(reason.len() <= REASON_BYTES_MAX, "a reason of {} bytes", reason.len());

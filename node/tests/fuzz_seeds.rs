@@ -9,7 +9,7 @@ mod node;
 #[path = "../../tests/fuzz/src/stable.rs"]
 mod stable;
 
-use lineside_node::fuzzing::{gguf, model};
+use lineside_node::fuzzing::{gguf, model, table};
 
 /// Neighbours that the target tries: a second or two in an unoptimised build.
 const NEIGHBOURS: usize = 5_000;
@@ -22,6 +22,14 @@ fn every_seed_and_its_neighbours_pass_the_model_target() {
 #[test]
 fn every_seed_and_its_neighbours_pass_the_gguf_target() {
     stable::try_all("gguf", NEIGHBOURS, node::gguf);
+}
+
+#[test]
+fn every_seed_and_its_neighbours_pass_the_table_target() {
+    stable::try_all("table", NEIGHBOURS, node::table);
+    for (name, bytes) in stable::seeds("table") {
+        assert_eq!(table(&bytes), !name.starts_with("refused-"), "{name}");
+    }
 }
 
 #[test]

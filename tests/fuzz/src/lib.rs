@@ -13,5 +13,5 @@ mod wire;
 pub use certs::{enrolment, identity, token};
 pub use gateway::{jsonrpc, oip};
 pub use mesh::serve;
-pub use node::{gguf, model};
+pub use node::{gguf, model, table};
 pub use wire::{frame, message};

@@ -10,3 +10,8 @@ pub fn model(bytes: &[u8]) {
 pub fn gguf(bytes: &[u8]) {
     lineside_node::fuzzing::gguf(bytes);
 }
+
+/// A table in a request, as CSV or JSON.
+pub fn table(bytes: &[u8]) {
+    lineside_node::fuzzing::table(bytes);
+}
