@@ -46,15 +46,21 @@ fn in_windows(byte: u8) -> String {
 /// # Errors
 /// See [`NotText`].
 pub fn read(bytes: Vec<u8>) -> Result<String, NotText> {
+    let text = decode(bytes)?;
+    if text.contains('\r') { Ok(text.replace("\r\n", "\n").replace('\r', "\n")) } else { Ok(text) }
+}
+
+/// Like [`read`], but line ends stay as they are.
+///
+/// # Errors
+/// See [`NotText`].
+pub fn decode(bytes: Vec<u8>) -> Result<String, NotText> {
     let text = match &bytes[..] {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
         _ => utf8(bytes)?,
     };
-    if text.contains('\0') {
-        return Err(NotText::ZeroBytes);
-    }
-    if text.contains('\r') { Ok(text.replace("\r\n", "\n").replace('\r', "\n")) } else { Ok(text) }
+    if text.contains('\0') { Err(NotText::ZeroBytes) } else { Ok(text) }
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
