@@ -1,7 +1,6 @@
 //! Texts in, vectors out.
 
 use std::{
-    collections::BTreeMap,
     fs,
     path::Path,
     sync::{
@@ -192,7 +191,6 @@ async fn vectors_are_as_the_settings_and_the_request_say() {
         "text 0: it holds the token 9, of a vocabulary of 5",
     );
     refused(&floor.send(tokens(&[vec![9, 0]])).await.unwrap_err(), "not four bytes each");
-    refused(&floor.send(tokens(&[vec![]])).await.unwrap_err(), "it has no tokens");
 }
 
 #[tokio::test]
@@ -205,7 +203,6 @@ async fn texts_have_limits() {
     assert_eq!(many.code, FaultCode::LimitExceeded);
     assert!(many.message.contains("at most 2048"), "{many}");
     refused(&ask(&[]).await.unwrap_err(), "there is no text");
-    refused(&ask(&["weld", ""]).await.unwrap_err(), "text 1: it has no tokens");
     refused(&ask(&["weld", &"weld ".repeat(60_000)]).await.unwrap_err(), "text 1: it has 300000 bytes");
     let broken = bytes_tensor([&b"\xff"[..]]).unwrap();
     let broken = Request::of("lexicon").task(Task::Embed).input(Task::TEXT, Datatype::Bytes, &[1], broken);
@@ -214,6 +211,49 @@ async fn texts_have_limits() {
     assert_eq!((done.inference_count, done.execution_count), (2048, 64));
     assert_eq!(done.batches.len(), 1);
     assert_eq!(done.batches[0].batch_size, 32);
+    assert_eq!(ask(&["weld", ""]).await.unwrap().floats(Task::EMBEDDING), [0.6, 0.8, 0.0, 0.0]);
+}
+
+#[tokio::test]
+async fn a_decoder_runs_with_positions_and_an_empty_cache() {
+    let home = lexicon("", true);
+    let ids = || Type::Dims(INT64, &[-1, -1]);
+    let decoder = Network {
+        nodes: &[("Gather", "", &["table", "position_ids"], &["last_hidden_state"])],
+        weights: &[("table", &[32, 2], &[[1.0, 0.0, 0.0, 1.0]; 16].concat())],
+        inputs: &[
+            ("input_ids", ids()),
+            ("attention_mask", ids()),
+            ("position_ids", ids()),
+            ("past_key_values.0.key", Type::Dims(FLOAT, &[-1, 2, -1, 4])),
+        ],
+        outputs: &[("last_hidden_state", Type::Dims(FLOAT, &[-1, -1, 2]))],
+        ..Network::default()
+    };
+    put(&home, "lexicon/1/model.onnx", &decoder.to_bytes());
+    put(&home, "lexicon/config.json", br#"{"architectures": ["Qwen3ForCausalLM"]}"#);
+    let floor = floor(home.path()).await;
+    let answer = floor.send(Request::of("lexicon").texts(&["weld seam", "weld"])).await.unwrap();
+    assert_eq!(answer.floats(Task::EMBEDDING), [0.0, 1.0, 1.0, 0.0], "the position of the last token");
+}
+
+#[tokio::test]
+async fn a_token_classifier_finds_entities_without_settings() {
+    let home = lexicon("", true);
+    let config =
+        json!({"architectures": ["BertForTokenClassification"], "id2label": {"0": "O", "1": "B-PART"}});
+    put(&home, "lexicon/config.json", config.to_string().as_bytes());
+    let floor = floor(home.path()).await;
+    let answer = floor.send(Request::of("lexicon").image(b"pore seam")).await.unwrap();
+    let entities = prediction(&answer)["entities"].clone();
+    assert_eq!(
+        (&entities[0]["text"], &entities[0]["start"], entities.get(1)),
+        (&json!("seam"), &json!(5), None)
+    );
+    refused(
+        &floor.send(Request::of("lexicon").image(&png(8, 8, [0; 3]))).await.unwrap_err(),
+        "an image was sent",
+    );
 }
 
 #[tokio::test]

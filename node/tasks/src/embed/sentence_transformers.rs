@@ -1,141 +1,187 @@
-//! What lies beside a model of Sentence Transformers: how long its texts may be, and how their tokens become one vector.
+//! Completes `[embed]` from the files of Sentence Transformers.
 //!
-//! The library writes these files into every model's directory, and who copies a model copies them along. Without them a
-//! model gives vectors that look right and are others than in training.
+//! Without them a model gives vectors that look right and differ from those of its training.
 
-use lineside_node_repository::settings::{Folder, SettingError};
-use serde::{Deserialize, de::DeserializeOwned};
+use lineside_node_repository::{
+    clipped,
+    settings::{Folder, SettingError},
+};
+use lineside_wire::TensorSpec;
+use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::TOKENS_MAX;
-use crate::embed::settings::Pooling;
+use super::{
+    Embed,
+    dense::NORMALIZE,
+    settings::{KEYS, Pooling, PoolingModes},
+};
+use crate::{
+    ModelContext,
+    fitting::names,
+    model_config::{CONFIG_FILE, read_json},
+    origins::Origins,
+    text::{
+        files::{LIBRARY_FILE, MODULES_FILE, Module, NAME_CHARS_MAX, TextFiles},
+        implied::EMBEDDING_OUTPUTS,
+    },
+};
 
-/// With the longest text. Its name is that of the first model that the library had.
-pub(crate) const LENGTH_FILE: &str = "sentence_bert_config.json";
+/// Where the pooling is described, unless `modules.json` names another directory.
+pub(super) const POOLING_FILE: &str = "1_Pooling/config.json";
 
-/// With the tokenizer's own limit, where newer releases of the library write the longest text.
-pub(crate) const TOKENIZER_FILE: &str = "tokenizer_config.json";
+const POOLING: &str = "embed.pooling";
+const INCLUDE_PROMPT: &str = "embed.include_prompt";
+const STEPS: &str = "embed.steps";
 
-/// With the way of pooling.
-pub(crate) const POOLING_FILE: &str = "1_Pooling/config.json";
+/// The switches of older files, in the order in which their vectors are concatenated.
+const POOLING_SWITCHES: [(&str, Pooling); 6] = [
+    ("pooling_mode_cls_token", Pooling::Cls),
+    ("pooling_mode_max_tokens", Pooling::Max),
+    ("pooling_mode_mean_tokens", Pooling::Mean),
+    ("pooling_mode_mean_sqrt_len_tokens", Pooling::MeanSqrtLenTokens),
+    ("pooling_mode_weightedmean_tokens", Pooling::WeightedMean),
+    ("pooling_mode_lasttoken", Pooling::LastToken),
+];
 
-/// Largest of these files, in bytes: the second one lists tokens that were added.
-const BYTES_MAX: u64 = 8 << 20;
-
-/// How the key of each way of pooling begins that is true or false.
-const WAY: &str = "pooling_mode_";
-
-/// What the files of Sentence Transformers say of a model.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ModelFolder {
-    pub(super) tokens_max: Option<u32>,
-    /// The same, where the tokenizer's own file says nothing.
-    pub(super) tokenizer_max: Option<u32>,
-    pub(super) pooling: Option<Pooling>,
+#[derive(Deserialize)]
+struct PoolingConfig {
+    pooling_mode: Option<PoolingModes>,
+    include_prompt: Option<bool>,
+    #[serde(flatten)]
+    rest: Map<String, Value>,
 }
 
-/// Where there is no limit, the second one is a number of thirty digits.
-#[derive(Default, Deserialize)]
-struct Length {
-    max_seq_length: Option<f64>,
-    model_max_length: Option<f64>,
-}
-
-impl ModelFolder {
-    /// Reads the files that are there. `pools` is false where the settings say how to pool, or the model does it.
-    ///
-    /// # Errors
-    /// One cannot be read, or wants what is not done here.
-    pub(super) fn read(folder: &Folder, pools: bool) -> Result<Self, SettingError> {
-        let length = |file| read::<Length>(folder, file, "embed.max_tokens").map(Option::unwrap_or_default);
-        let is_length = |length: &f64| (1.0..=f64::from(TOKENS_MAX)).contains(length);
-        let whole = |length: Option<f64>| length.filter(is_length).map(|length| length as u32);
-        let ways = if pools { read(folder, POOLING_FILE, "embed.pooling")? } else { None };
-        let pooling = ways.map_or(Ok(None), |ways| pooling(&ways));
-        let pooling = pooling
-            .map_err(|reason| SettingError::new("embed.pooling", format!("{POOLING_FILE}: {reason}")))?;
-        Ok(Self {
-            tokens_max: whole(length(LENGTH_FILE)?.max_seq_length),
-            tokenizer_max: whole(length(TOKENIZER_FILE)?.model_max_length),
-            pooling,
-        })
+/// # Errors
+/// A file cannot be read, or asks for something that is not supported.
+pub(super) fn complete(
+    settings: &mut Embed,
+    model: ModelContext<'_>,
+    origins: &mut Origins,
+) -> Result<(), SettingError> {
+    let files = TextFiles::read(model.folder, &KEYS)?;
+    (settings.max_tokens, settings.truncation_side, settings.lowercase) =
+        settings.text().completed(model, &files, origins)?;
+    let output = output(settings, model, &files)?;
+    origins.fill(KEYS.output, &mut settings.output, Some(output.name.clone()), "the graph");
+    // Such a graph was exported with all modules in it.
+    let is_pooled = output.shape.len() == 2;
+    if is_pooled {
+        origins.fill(POOLING, &mut settings.pooling, Some(PoolingModes(vec![Pooling::None])), "the graph");
     }
-}
-
-fn read<T: DeserializeOwned>(
-    folder: &Folder,
-    file: &str,
-    key: &'static str,
-) -> Result<Option<T>, SettingError> {
-    let text = folder.find(file, BYTES_MAX).map_err(|reason| SettingError::new(key, reason))?;
-    let read = text.map(|text| serde_json::from_str(&text)).transpose();
-    read.map_err(|error| SettingError::new(key, format!("{file}: {error}")))
-}
-
-/// The way of pooling: the word of `pooling_mode`, in older files the one of `pooling_mode_cls_token` and others that is
-/// true. Of several, the vectors would be put one behind the other.
-fn pooling(ways: &Map<String, Value>) -> Result<Option<Pooling>, String> {
-    let named = match ways.get("pooling_mode") {
-        Some(Value::Array(names)) => names.iter().filter_map(Value::as_str).collect(),
-        Some(name) => name.as_str().into_iter().collect(),
-        None => {
-            let old = ways.iter().filter(|(_, is_on)| **is_on == Value::Bool(true));
-            old.filter_map(|(key, _)| key.strip_prefix(WAY)).collect::<Vec<_>>()
+    if let Some(modules) = &files.modules {
+        if !is_pooled && settings.steps.is_none() {
+            origins.fill(STEPS, &mut settings.steps, Some(steps(modules)?), MODULES_FILE);
         }
-    };
-    match named[..] {
-        [] => Ok(None),
-        ["mean" | "mean_tokens"] => Ok(Some(Pooling::Mean)),
-        ["cls" | "cls_token"] => Ok(Some(Pooling::Cls)),
-        ["max" | "max_tokens"] => Ok(Some(Pooling::Max)),
-        ["lasttoken"] => Ok(Some(Pooling::LastToken)),
-        _ => Err(format!(
-            "{} is not done here: export the model with its pooling, or set pooling",
-            named.join(" with ")
-        )),
+        let normalizes = modules.last().is_some_and(|module| module.name() == "Normalize");
+        origins.fill("embed.normalize", &mut settings.normalize, Some(normalizes), MODULES_FILE);
     }
+    settings.normalize.get_or_insert(true);
+    pooling(settings, model.folder, &files, origins)?;
+    origins.fill("embed.truncate_dim", &mut settings.truncate_dim, files.library.truncate_dim, LIBRARY_FILE);
+    // A prefix is what users wrote for a prompt before prompts were read: both together would repeat it.
+    if settings.prefix.is_none() {
+        origins.fill("embed.prompts", &mut settings.prompts, files.library.prompts(), LIBRARY_FILE);
+        let default = files.library.default_prompt_name;
+        origins.fill("embed.default_prompt", &mut settings.default_prompt, default, LIBRARY_FILE);
+    }
+    let has_prompts = settings.prompts.iter().flatten().any(|(_, text)| !text.is_empty());
+    if is_pooled && has_prompts && settings.include_prompt == Some(false) {
+        let reason = "include_prompt = false is not supported for a graph that pools by itself: set output to the \
+                      vectors of the tokens, such as \"token_embeddings\"";
+        return Err(SettingError::new(INCLUDE_PROMPT, reason));
+    }
+    Ok(())
 }
 
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use super::*;
-
-    fn told(length: &str, pooling: &str) -> Result<ModelFolder, String> {
-        let home = tempfile::tempdir().unwrap();
-        fs::create_dir_all(home.path().join("1_Pooling")).unwrap();
-        fs::write(home.path().join(LENGTH_FILE), length).unwrap();
-        fs::write(home.path().join(POOLING_FILE), pooling).unwrap();
-        let folder =
-            Folder::new(home.path(), &home.path().join("model.onnx"), "model.toml".as_ref()).unwrap();
-        ModelFolder::read(&folder, true).map_err(|wrong| format!("{}: {}", wrong.key, wrong.reason))
+/// The output that the settings name, or the one that holds embeddings.
+fn output<'a>(
+    settings: &Embed,
+    model: ModelContext<'a>,
+    files: &TextFiles,
+) -> Result<&'a TensorSpec, SettingError> {
+    let outputs = &model.signature.outputs;
+    let known = EMBEDDING_OUTPUTS.into_iter().find(|known| outputs.iter().any(|spec| spec.name == *known));
+    let chosen = settings.output.as_deref().or(known);
+    let spec = &outputs[model.output(chosen, KEYS.output)?];
+    let TensorSpec { name, shape, .. } = spec;
+    let wrong = |reason| Err(SettingError::new(KEYS.output, reason));
+    if !matches!(shape.len(), 0 | 2 | 3) {
+        let all = names(outputs);
+        return wrong(format!(
+            "{name} has the shape {shape:?}: vectors are [texts, n] or [texts, tokens, n]; the model has {all}"
+        ));
     }
-
-    #[test]
-    fn both_files_are_read_as_the_library_writes_them() {
-        let pooling = |way: &str| {
-            let others = r#""word_embedding_dimension": 384, "pooling_mode_max_tokens": false"#;
-            told(
-                r#"{"max_seq_length": 256, "do_lower_case": false}"#,
-                &format!("{{{others}, \"{way}\": true}}"),
-            )
-        };
-        let expected =
-            |pooling| Ok(ModelFolder { tokens_max: Some(256), tokenizer_max: None, pooling: Some(pooling) });
-        assert_eq!(pooling("pooling_mode_mean_tokens"), expected(Pooling::Mean));
-        assert_eq!(pooling("pooling_mode_cls_token"), expected(Pooling::Cls));
-        assert_eq!(pooling("pooling_mode_lasttoken"), expected(Pooling::LastToken));
-        let newer =
-            |way: &str| told("{}", &format!(r#"{{"embedding_dimension": 32, "pooling_mode": {way}}}"#));
-        assert_eq!(newer("\"cls\"").unwrap().pooling, Some(Pooling::Cls));
-        assert!(newer("[\"cls\", \"max\"]").unwrap_err().contains("cls with max is not done here"));
-        let other = pooling("pooling_mode_weightedmean_tokens").unwrap_err();
-        assert!(
-            other.starts_with("embed.pooling: 1_Pooling/config.json: weightedmean_tokens is not done here"),
-            "{other}"
-        );
-        assert!(told("{", "{}").unwrap_err().starts_with("embed.max_tokens: sentence_bert_config.json: "));
-        assert_eq!(told("{}", "{}"), Ok(ModelFolder::default()));
+    let width = shape.last().and_then(|width| usize::try_from(*width).ok());
+    let is_classifier = files.config.architecture().ends_with("Classification")
+        && width == files.config.labels(KEYS.output).ok().map(|labels| labels.len());
+    let is_per_word = width.is_some() && width == files.number("vocab_size").map(|size| size as usize);
+    if chosen.is_none() && (name.ends_with("logits") || is_classifier || is_per_word) {
+        return wrong(format!(
+            "{name} holds scores of labels or words, not embeddings: export the model with --task \
+             feature-extraction, or set output = {name:?} to use it anyway"
+        ));
     }
+    Ok(spec)
+}
+
+/// The steps between pooling and a final normalisation.
+fn steps(modules: &[Module]) -> Result<Vec<String>, SettingError> {
+    let unsupported = |what: String| {
+        let remedy = "export the model with optimum-cli, which puts all modules into the graph";
+        SettingError::new(STEPS, format!("{MODULES_FILE}: {what} is not supported: {remedy}"))
+    };
+    let mut steps = Vec::new();
+    for (at, module) in modules.iter().enumerate() {
+        match (at, module.name()) {
+            (0, "Transformer") | (1, "Pooling") => {}
+            (2.., "Normalize") if at + 1 == modules.len() => {}
+            (2.., "Normalize") => steps.push(NORMALIZE.to_owned()),
+            (2.., "Dense") => steps.push(module.path.clone()),
+            (_, name) => {
+                return Err(unsupported(format!("{} as module {at}", clipped(name, NAME_CHARS_MAX))));
+            }
+        }
+    }
+    if modules.len() < 2 { Err(unsupported("a model without Pooling".to_owned())) } else { Ok(steps) }
+}
+
+fn pooling(
+    settings: &mut Embed,
+    folder: &Folder,
+    files: &TextFiles,
+    origins: &mut Origins,
+) -> Result<(), SettingError> {
+    let listed = files.modules.iter().flatten().find(|module| module.name() == "Pooling");
+    let file =
+        listed.map_or_else(|| POOLING_FILE.to_owned(), |module| format!("{}/config.json", module.path));
+    match read_json::<PoolingConfig>(folder, &file, POOLING)? {
+        Some(config) => {
+            let is_on = |key: &str| config.rest.get(key) == Some(&Value::Bool(true));
+            let switched: Vec<_> =
+                POOLING_SWITCHES.iter().filter(|(key, _)| is_on(key)).map(|(_, mode)| *mode).collect();
+            let switched = (!switched.is_empty()).then_some(PoolingModes(switched));
+            origins.fill(POOLING, &mut settings.pooling, config.pooling_mode.or(switched), &file);
+            origins.fill(INCLUDE_PROMPT, &mut settings.include_prompt, config.include_prompt, &file);
+        }
+        None if listed.is_some() && settings.pooling.is_none() => {
+            let reason = format!(
+                "{MODULES_FILE} lists {file}, which is missing: copy it from the model, or set pooling"
+            );
+            return Err(SettingError::new(POOLING, reason));
+        }
+        // In a decoder only the last token has seen the whole text.
+        None if files.config.architecture().ends_with("ForCausalLM")
+            && files.config.rest.get("is_causal") != Some(&Value::Bool(false)) =>
+        {
+            origins.fill(
+                POOLING,
+                &mut settings.pooling,
+                Some(PoolingModes(vec![Pooling::LastToken])),
+                CONFIG_FILE,
+            );
+        }
+        None => {}
+    }
+    settings.pooling.get_or_insert_with(|| PoolingModes(vec![Pooling::Mean]));
+    Ok(())
 }
