@@ -19,11 +19,18 @@ use serde::de::DeserializeOwned;
 use toml::Value;
 
 use crate::{
-    ModelContext, TaskContext, TaskError, embed::Embed, origins::Origins, predict::Predict, table::Table,
+    ModelContext, TaskContext, TaskError, classify::Classify, embed::Embed, origins::Origins,
+    predict::Predict, rerank::Rerank, table::Table,
 };
 
 /// Every task kind, in the order of their sections in the sample file.
-pub(crate) const KINDS: &[Kind] = &[Kind::of::<Predict>(), Kind::of::<Embed>(), Kind::of::<Table>()];
+pub(crate) const KINDS: &[Kind] = &[
+    Kind::of::<Predict>(),
+    Kind::of::<Rerank>(),
+    Kind::of::<Classify>(),
+    Kind::of::<Embed>(),
+    Kind::of::<Table>(),
+];
 
 /// A task kind, implemented by the type of its section in `model.toml`.
 pub(crate) trait TaskKind: DeserializeOwned {

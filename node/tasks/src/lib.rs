@@ -22,13 +22,14 @@
 //!
 //! Limits: an image has at most 50 megapixels, a request to embed at most 2048 texts; each module names its other limits.
 //!
-//! **Invariants:** only `predict/image.rs` names `image`, only `embed/tokenizer.rs` names `tokenizers`. No other crate of the
+//! **Invariants:** only `predict/image.rs` names `image`, only `text/tokenizer.rs` names `tokenizers`. No other crate of the
 //! node names a task kind. A task reaches its model through a [`Session`] alone, and knows no queue, thread or network.
 
 #![expect(missing_docs, reason = "internal to the node: a comment that repeats a name is left out")]
 
 pub mod check;
 mod classes;
+mod classify;
 mod embed;
 mod fitting;
 pub mod golden;
@@ -39,8 +40,10 @@ mod model_config;
 mod numbers;
 mod origins;
 mod predict;
+mod rerank;
 mod scores;
 mod table;
+mod text;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

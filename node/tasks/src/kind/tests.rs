@@ -7,7 +7,7 @@ use super::*;
 
 use crate::{
     TaskModel, Tasks,
-    embed::settings::Pooling,
+    embed::settings::{Pooling, PoolingModes},
     predict::settings::{Channels, Resize},
 };
 
@@ -122,7 +122,7 @@ fn a_file_is_read_key_by_key_and_the_rest_is_as_it_was() {
         (verdict.ok, verdict.pass.as_str(), verdict.fail.as_str()),
         (vec!["a".to_owned()], "OK", "NOK")
     );
-    let embed = Embed { pooling: Some(Pooling::Cls), ..Embed::default() };
+    let embed = Embed { pooling: Some(PoolingModes(vec![Pooling::Cls])), ..Embed::default() };
     assert_eq!(section::<Embed>(&settings), embed);
     assert_eq!(parse(""), Settings::default());
 }
