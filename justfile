@@ -62,12 +62,12 @@ engine *args="":
     cargo test --workspace --no-run --quiet
     tests/engine/run {{args}}
 
-# Published models, each answer compared bit for bit with Python's ONNX Runtime. Arguments go to pytest.
+# Published models against Python's ONNX Runtime, and small exports against recorded values. Arguments go to pytest.
 real *args="":
     cargo test --workspace --no-run --quiet
     tests/real/run {{args}}
 
-# Language models as today's exporters write them, against what their makers' libraries generate. Installs PyTorch.
+# Published models as today's exporters write them, against their makers' libraries. Installs PyTorch.
 exports *args="":
     cargo test --workspace --no-run --quiet
     tests/exports/run {{args}}

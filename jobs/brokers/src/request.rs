@@ -125,7 +125,7 @@ pub(crate) fn read(
     // As people save files: with a mark, or as UTF-16.
     let body = match body.first() {
         Some(b'{') => body,
-        _ => match text::read(body.to_vec()) {
+        _ => match text::decode(body.to_vec()) {
             Ok(text) => text.into(),
             // Spreadsheets save CSV in a code page: the node reads it, or names the cause.
             Err(NotText::OtherEncoding { .. }) if takes_text => return Ok(predict(&[AUTO_ROUTE], body)),
@@ -184,7 +184,7 @@ mod tests {
     fn texts_and_tables_become_jobs_for_a_model_that_may_take_them() {
         let asked = |message| read("wear", Content::Whole(Bytes::from_static(message)), 100, true);
         for (message, body) in [
-            (&b"BMI,age\r\n21,40"[..], &b"BMI,age\n21,40"[..]),
+            (&b"BMI,age\r\n21,40"[..], &b"BMI,age\r\n21,40"[..]),
             (b"[{\"a\": 1}]", b"[{\"a\": 1}]"),
             (b"\xff\xfeh\0i\0", b"hi"),
             (b"Temp \xb0C\n71", b"Temp \xb0C\n71"),

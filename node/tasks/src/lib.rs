@@ -1,9 +1,10 @@
 //! Tasks: what a request asks of a model, and the pre- and post-processing that a worker does for it.
 //!
 //! ```text
-//!   tensors ──> check ──────────────────────────────> session ──> (classes) ──> tensors
-//!   an image ─> decode ─> pixels ──> elements ──────> session ──> scores, boxes ──> prediction      `predict`
-//!   texts ────> tokens ─> groups of some texts ─────> session, once a group ──> pooling ──> vectors `embed`
+//!   tensors ──> check ─────────────> session ──> (classes) ──> tensors
+//!   an image ─> pixels ────────────> session ──> labels, boxes, an anomaly score, a vector    `predict`
+//!   texts ────> tokens ─> batches ─> session ──> vectors, labels, entities, an order          `embed`, `classify`, `rerank`
+//!   a table ──> rows ───> chunks ──> session ──> classes, values                              `table`
 //! ```
 //!
 //! On the network's thread a request is checked as far as its shapes go ([`Tasks::fit`]); everything that takes time
