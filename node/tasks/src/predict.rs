@@ -1,13 +1,36 @@
-//! An image in, labels, boxes and a verdict out.
+//! Images: classification, detection, anomaly detection and embeddings.
+//!
+//! ```text
+//!   at load:   model.toml + `sources` ─> `complete` ─> `validate` ─> `input`, a decoder ─> probe
+//!   a request: `image` ─> `geometry` ─> `resample` ─> `pixels` ─> session ─> the decoder ─> JSON
+//! ```
+//!
+//! The decoders are `classification`, `detection`, `anomaly` and `embedding`.
+//!
+//! **Invariant:** a verdict depends on the model's settings alone. A request's parameters change only what is listed.
 
+mod anomaly;
 mod boxes;
+mod classification;
+mod complete;
+mod contours;
+mod detection;
+mod detr;
+mod embedding;
+mod geometry;
 mod image;
+mod input;
+mod labels;
+mod masks;
 mod pixels;
-mod prediction;
+mod resample;
+mod response;
+mod rotated;
 mod rows;
 pub(crate) mod settings;
-mod setup;
-mod ultralytics;
+mod sources;
+mod validate;
+mod verdict;
 mod yolo;
 
 use std::sync::Arc;
@@ -16,16 +39,13 @@ use bytes::Bytes;
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{
-    Datatype, Fault, InferParams, ModelName, Task, TaskInfo, Tensor, bytes_elements, bytes_tensor,
+    Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskInfo, Tensor, bytes_elements, bytes_tensor,
 };
 
 pub(crate) use self::settings::Predict;
 use self::{
-    boxes::{DetectedBox, Numbers, corners, suppress},
-    pixels::{Elements, Placement, place},
-    prediction::Prediction,
-    settings::{Channels, Filter, Resize},
-    yolo::{BoxNumbers, ExpectedOutput},
+    anomaly::AnomalyDetector, classification::Classifier, detection::Detector, geometry::Placement,
+    input::Input, pixels::Image, settings::Embedding,
 };
 use crate::{
     ModelContext, TaskContext, TaskError, invalid,
@@ -34,60 +54,73 @@ use crate::{
     numbers::floats,
     only_input,
     origins::Origins,
-    scores::softmax,
     wanted, whole,
 };
 
 /// Most labels or boxes that an answer may hold: some 100 KB of document.
 pub(crate) const ANSWERS_MAX: u32 = 1000;
 
-/// How a model takes images and what it makes of them.
+/// How a model takes images, and how its outputs are read.
 #[derive(Debug)]
 struct Predictor {
-    input: String,
-    /// The input's dimensions for one image.
-    dims: Vec<u64>,
-    /// Its width and height.
-    size: (u32, u32),
-    resize: Resize,
-    short: Option<u32>,
-    pad: [u8; 3],
-    filter: Filter,
-    elements: Elements,
-    /// Indices of the outputs that are needed.
+    input: Input,
+    /// Indices of the outputs that the decoder reads, in its order.
     outputs: Vec<usize>,
-    answer: Answer,
-    prediction: Prediction,
-    top_k: u32,
-    threshold: Option<f32>,
-}
-
-/// What the outputs are, in the order of [`Predictor::outputs`].
-#[derive(Debug)]
-enum Answer {
-    /// A score per label.
-    Labels { softmax: bool },
-    /// One output of boxes.
-    Yolo(Boxes, ExpectedOutput),
-    /// Corners, scores, and indices of labels if there are three.
-    Corners(Boxes),
+    decoder: Decoder,
+    /// Empty where the model has no names for them.
+    labels: Vec<String>,
+    warnings: Vec<String>,
 }
 
 #[derive(Debug)]
-struct Boxes {
-    relative: bool,
-    /// What the settings say.
-    shared_max: Option<f32>,
-    /// Most in an answer.
-    count: usize,
+enum Decoder {
+    Classification(Classifier),
+    Detection(Detector),
+    Anomaly(AnomalyDetector),
+    Embedding(Embedding),
 }
 
-/// An image, and what its sender wants to see of the answer.
-#[derive(Debug)]
-struct PredictRequest {
-    file: Bytes,
+/// The parameters of a request.
+#[derive(Clone, Copy, Debug, Default)]
+struct Options {
     top_k: Option<u32>,
     threshold: Option<f32>,
+    heatmap: bool,
+}
+
+/// An output of the model as numbers.
+#[derive(Clone, Debug)]
+struct Output {
+    values: Vec<f32>,
+    dims: Vec<u64>,
+}
+
+impl Output {
+    fn new(tensor: &Tensor) -> Result<Self, TaskError> {
+        let values = match tensor.datatype {
+            Datatype::Bool => Some(tensor.bytes.iter().copied().map(f32::from).collect()),
+            _ => floats(tensor),
+        };
+        let reason = || format!("its output {:?} is {}: numbers are needed", tensor.name, tensor.datatype);
+        let values = values.ok_or_else(|| TaskError::Outputs(reason()))?;
+        Ok(Self { values, dims: tensor.shape.dims().to_vec() })
+    }
+
+    /// The dimensions behind the batch, which is one image: a leading 1 is dropped while there are more than `rank`.
+    fn dims(&self, rank: usize) -> &[u64] {
+        let mut dims = &self.dims[..];
+        while let [1, rest @ ..] = dims
+            && rank < dims.len()
+        {
+            dims = rest;
+        }
+        dims
+    }
+
+    #[cfg(test)]
+    fn of(dims: &[u64], values: &[f32]) -> Self {
+        Self { values: values.to_vec(), dims: dims.to_vec() }
+    }
 }
 
 impl TaskKind for Predict {
@@ -97,7 +130,8 @@ impl TaskKind for Predict {
     const INPUTS: &str = "images";
 
     fn files(&self) -> Vec<String> {
-        self.labels_file.iter().cloned().collect()
+        let configs = sources::FILES.into_iter().filter(|_| self.use_config).map(str::to_owned);
+        self.labels_file.iter().cloned().chain(configs).collect()
     }
 
     fn sections(settings: Option<&Self>) -> Vec<Section> {
@@ -105,14 +139,11 @@ impl TaskKind for Predict {
     }
 
     fn is_implied(model: ModelContext<'_>) -> bool {
-        Self::of_export(&model.graph.metadata, model.signature).is_some()
+        sources::describe_images(model)
     }
 
-    fn complete(&mut self, model: ModelContext<'_>, _origins: &mut Origins) -> Result<(), SettingError> {
-        if let Some(exported) = Self::of_export(&model.graph.metadata, model.signature) {
-            self.fill_in(exported);
-        }
-        Ok(())
+    fn complete(&mut self, model: ModelContext<'_>, origins: &mut Origins) -> Result<(), SettingError> {
+        complete::complete(self, model, origins)
     }
 
     fn load(&self, model: ModelContext<'_>) -> Result<Arc<dyn Handler>, SettingError> {
@@ -122,9 +153,11 @@ impl TaskKind for Predict {
 
 impl Handler for Predictor {
     fn kind(&self) -> &'static str {
-        match self.answer {
-            Answer::Labels { .. } => "image classification",
-            Answer::Yolo(..) | Answer::Corners(_) => "object detection",
+        match self.decoder {
+            Decoder::Classification(_) => "image classification",
+            Decoder::Detection(_) => "object detection",
+            Decoder::Anomaly(_) => "anomaly detection",
+            Decoder::Embedding(_) => "image embedding",
         }
     }
 
@@ -134,142 +167,135 @@ impl Handler for Predictor {
         params: &InferParams,
         given: Vec<Tensor>,
     ) -> Result<TaskRequest, Fault> {
-        let (_, tensor) = only_input(model, Task::Predict, &[Task::IMAGE], given)?;
+        let (_, tensor) = only_input(model, Task::Predict, &[Task::IMAGE, Task::DOCUMENT], given)?;
         if tensor.shape.elements() != 1 {
             let shape = tensor.shape.dims();
             return Err(invalid(format!("{model} takes one image a call, but the shape {shape:?} was sent")));
         }
         wanted(model, Task::Predict, &[Task::PREDICTION], &params.outputs)?;
+        let heatmap = match params.parameters.get("heatmap") {
+            None => false,
+            Some(Parameter::Bool(heatmap)) => *heatmap,
+            Some(_) => return Err(invalid("the parameter heatmap is true or false".to_owned())),
+        };
+        if heatmap && !matches!(&self.decoder, Decoder::Anomaly(detector) if detector.has_heatmap()) {
+            return Err(invalid(format!("{model} has no heat map: leave out the parameter heatmap")));
+        }
         let top_k = whole(params, "top_k", ANSWERS_MAX)?;
-        let threshold = number(params, "threshold")?;
-        // One element: its length comes before it.
-        let sent = PredictRequest { file: tensor.bytes, top_k, threshold };
-        Ok(TaskRequest(Box::new(move |turn| self.run(&sent, turn))))
+        let options = Options { top_k, threshold: number(params, "threshold")?, heatmap };
+        Ok(TaskRequest(Box::new(move |turn| self.run(&tensor.bytes, options, turn))))
+    }
+
+    fn probe(&mut self, turn: &mut TaskContext<'_>) -> Result<Vec<String>, SettingError> {
+        let mut warnings = std::mem::take(&mut self.warnings);
+        let [width, height] = self.input.geometry.size;
+        let black = Image { width, height, channels: 1, bytes: vec![0; width as usize * height as usize] };
+        let run = self
+            .input
+            .tensors(&black)
+            .and_then(|(inputs, placement)| Ok((numbers(&turn.run(&inputs, &self.outputs, 1)?)?, placement)));
+        // A model that fails on a black image, or divides by its contrast, may do well with real ones.
+        let (outputs, placement) = match run {
+            Ok(run) => run,
+            Err(TaskError::Run(error)) => {
+                warnings.push(format!("it fails on a black image of {width} x {height} pixels: {error}"));
+                return Ok(warnings);
+            }
+            Err(TaskError::Sent(_) | TaskError::Outputs(_) | TaskError::Stopped(_)) => return Ok(warnings),
+        };
+        if outputs.iter().flat_map(|output| &output.values).any(|value| !value.is_finite()) {
+            return Ok(warnings);
+        }
+        self.decode(&outputs, &placement, Options::default()).map_err(|reason| {
+            let is_detection = matches!(self.decoder, Decoder::Detection(_));
+            let key = if is_detection { "predict.boxes" } else { "predict.output" };
+            SettingError::new(key, format!("does not fit the model's output for a test image: {reason}"))
+        })?;
+        warnings.extend(match &self.decoder {
+            Decoder::Classification(classifier) => classifier.logits_warning(&outputs[0]),
+            Decoder::Anomaly(detector) => {
+                detector.heatmap_size(&outputs).and_then(|size| self.input.adopt_size(size))
+            }
+            Decoder::Detection(_) | Decoder::Embedding(_) => None,
+        });
+        Ok(warnings)
     }
 
     fn labels_of(&self, output: usize) -> &[String] {
-        match self.answer {
-            Answer::Labels { .. } if self.outputs == [output] => &self.prediction.labels,
+        match self.decoder {
+            Decoder::Classification(_) if self.outputs == [output] => &self.labels,
             _ => &[],
         }
     }
 }
 
 impl Predictor {
-    fn run(&self, sent: &PredictRequest, turn: &mut TaskContext<'_>) -> Result<Vec<Tensor>, TaskError> {
-        let (input, placement) = turn.prepare(|| self.input(&sent.file))?;
-        let outputs = turn.run(&[input], &self.outputs, 1)?;
+    /// Sets up completed settings.
+    ///
+    /// # Errors
+    /// A key does not fit the model.
+    fn new(settings: &Predict, model: ModelContext<'_>) -> Result<Self, SettingError> {
+        let input = Input::new(settings, model)?;
+        let labels = labels::read(settings, model)?;
+        let (decoder, outputs) = if let Some(form) = settings.boxes {
+            let (detector, outputs) = Detector::new(form, settings, model, &labels, input.geometry.size)?;
+            (Decoder::Detection(detector), outputs)
+        } else if settings.is_anomaly() {
+            let (detector, outputs) = AnomalyDetector::new(settings, model)?;
+            (Decoder::Anomaly(detector), outputs)
+        } else {
+            let output = model.output(settings.output.as_deref(), "predict.output")?;
+            let spec = &model.signature.outputs[output];
+            let decoder = match settings.embedding {
+                Some(embedding) => Decoder::Embedding(embedding),
+                None => Decoder::Classification(Classifier::new(settings, spec, &labels)?),
+            };
+            (decoder, vec![output])
+        };
+        let empty_file = settings.labels_file.iter().filter(|_| labels.is_empty());
+        let warnings = empty_file
+            .map(|file| {
+                format!(
+                    "the labels file {file} is empty, so responses have only indices: write one name per line"
+                )
+            })
+            .collect();
+        Ok(Self { input, outputs, decoder, labels, warnings })
+    }
+
+    fn run(
+        &self,
+        element: &Bytes,
+        options: Options,
+        turn: &mut TaskContext<'_>,
+    ) -> Result<Vec<Tensor>, TaskError> {
+        let (inputs, placement) = turn.prepare(|| {
+            let files = bytes_elements(element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
+            self.input.tensors(&image::decode(files[0], self.input.is_gray()).map_err(TaskError::Sent)?)
+        })?;
+        let outputs = turn.run(&inputs, &self.outputs, 1)?;
         turn.finish(|| {
-            let document = self.document(sent, &placement, &outputs)?;
-            let bytes = bytes_tensor([&document[..]]).map_err(RunError::from)?;
+            let json = self.decode(&numbers(&outputs)?, &placement, options).map_err(TaskError::Outputs)?;
+            let bytes = bytes_tensor([&json[..]]).map_err(RunError::from)?;
             let tensor = Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![1], bytes.into());
             Ok(vec![tensor.map_err(RunError::from)?])
         })
     }
 
-    fn input(&self, element: &[u8]) -> Result<(Tensor, Placement), TaskError> {
-        let files = bytes_elements(element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
-        let image = image::decode(files[0], self.elements.channels == Channels::Gray);
-        let image = image.map_err(TaskError::Sent)?;
-        let placement = Placement::new((image.width, image.height), self.size, self.resize, self.short);
-        let placed = place(&image, &placement, self.size, self.filter, self.pad);
-        drop(image);
-        let bytes = Bytes::from(self.elements.of(&placed));
-        let tensor = Tensor::new(self.input.clone(), self.elements.datatype, self.dims.clone(), bytes);
-        Ok((tensor.map_err(RunError::from)?, placement))
-    }
-
-    fn document(
-        &self,
-        sent: &PredictRequest,
-        placement: &Placement,
-        outputs: &[Tensor],
-    ) -> Result<Vec<u8>, TaskError> {
-        let numbers = outputs.iter().map(|output| floats(output).ok_or_else(|| no_numbers(output)));
-        let numbers = numbers.collect::<Result<Vec<_>, _>>()?;
-        let boxes = match &self.answer {
-            Answer::Labels { softmax } => return self.of_scores(sent, *softmax, numbers),
-            Answer::Yolo(boxes, _) | Answer::Corners(boxes) => boxes,
-        };
-        let own = self.threshold.unwrap_or(setup::BOX_THRESHOLD);
-        let seen = sent.threshold.unwrap_or(own);
-        // The verdict goes by the model's own settings, whatever the request wants to see.
-        let judged = self.prediction.judge.as_ref().map_or(seen, |judge| judge.score_min);
-        let (found, shared_max) = self.found(outputs, &numbers, seen.min(judged))?;
-        let found: Vec<DetectedBox> =
-            found.into_iter().map(|found| self.in_pixels(found, boxes.relative)).collect();
-        let candidates: Vec<DetectedBox> =
-            found.iter().filter(|found| seen <= found.score).copied().collect();
-        let count = sent.top_k.map_or(boxes.count, |top_k| top_k as usize);
-        let shown = suppress(&candidates, boxes.shared_max.or(shared_max), count);
-        Ok(self.prediction.of_boxes(&found, &shown, placement))
-    }
-
-    fn of_scores(
-        &self,
-        sent: &PredictRequest,
-        logits: bool,
-        numbers: Vec<Vec<f32>>,
-    ) -> Result<Vec<u8>, TaskError> {
-        let mut scores = numbers.into_iter().next().unwrap_or_default();
-        if logits {
-            softmax(&mut scores);
+    /// The response as JSON, or why the outputs are implausible.
+    fn decode(&self, outputs: &[Output], placement: &Placement, options: Options) -> Result<Vec<u8>, String> {
+        if outputs.len() != self.outputs.len() {
+            return Err("outputs are missing".to_owned());
         }
-        let labels = self.prediction.labels.len();
-        if labels != 0 && labels != scores.len() {
-            return Err(TaskError::Outputs(format!("it gave {} scores for {labels} labels", scores.len())));
+        match &self.decoder {
+            Decoder::Classification(classifier) => classifier.decode(&outputs[0], &self.labels, options),
+            Decoder::Detection(detector) => detector.decode(outputs, &self.labels, placement, options),
+            Decoder::Anomaly(detector) => detector.decode(outputs, options),
+            Decoder::Embedding(embedding) => embedding::decode(&outputs[0], *embedding),
         }
-        // A part is not judged by what is no number.
-        if let Some(at) = scores.iter().position(|score| !score.is_finite()) {
-            return Err(TaskError::Outputs(format!(
-                "its score {at} is {}, which is not a number",
-                scores[at]
-            )));
-        }
-        let count = sent.top_k.unwrap_or(self.top_k) as usize;
-        Ok(self.prediction.of_scores(&scores, count, sent.threshold.or(self.threshold)))
-    }
-
-    /// All boxes of at least this score, and what two of one label may share unless the settings say another.
-    fn found(
-        &self,
-        outputs: &[Tensor],
-        numbers: &[Vec<f32>],
-        threshold: f32,
-    ) -> Result<(Vec<DetectedBox>, Option<f32>), TaskError> {
-        let at = |index: usize| {
-            let output = outputs.get(index)?;
-            let values = numbers.get(index)?;
-            Some(Numbers { values, dims: output.shape.dims() })
-        };
-        let found = match (&self.answer, at(0), at(1)) {
-            (Answer::Yolo(_, expected), Some(output), _) => {
-                expected.found(output, threshold).map(|(found, kind)| match kind {
-                    BoxNumbers::Scores | BoxNumbers::Objectness => (found, Some(setup::SHARED_MAX)),
-                    BoxNumbers::Finished => (found, None),
-                })
-            }
-            (Answer::Corners(_), Some(boxes), Some(scores)) => {
-                corners(boxes, scores, at(2), threshold).map(|found| (found, None))
-            }
-            (Answer::Labels { .. } | Answer::Yolo(..) | Answer::Corners(_), ..) => {
-                Err("outputs are missing".to_owned())
-            }
-        };
-        found.map_err(TaskError::Outputs)
-    }
-
-    fn in_pixels(&self, found: DetectedBox, relative: bool) -> DetectedBox {
-        if !relative {
-            return found;
-        }
-        let width = self.size.0 as f32;
-        let height = self.size.1 as f32;
-        let [x0, y0, x1, y1] = found.corners;
-        DetectedBox { corners: [x0 * width, y0 * height, x1 * width, y1 * height], ..found }
     }
 }
 
-fn no_numbers(output: &Tensor) -> TaskError {
-    TaskError::Outputs(format!("its output {:?} is {}: numbers are needed", output.name, output.datatype))
+fn numbers(outputs: &[Tensor]) -> Result<Vec<Output>, TaskError> {
+    outputs.iter().map(Output::new).collect()
 }

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{LAMP, floor, lamp, png, prediction, put, reason, refused};
 use crate::tests::{
     floor::Request,
-    graph::{FLOAT, Type, one_node, with_metadata},
+    graph::{FLOAT, Network, Type, one_node, with_metadata},
     onnx::{models, samples},
 };
 
@@ -291,4 +291,75 @@ async fn boxes_are_told_in_pixels_of_the_image_that_was_sent() {
     assert_eq!(all["boxes"].as_array().unwrap().len(), 2);
     let clean = found([[0; 5]; 3], None).await;
     assert_eq!(clean, json!({"boxes": [], "verdict": "OK"}));
+}
+
+#[tokio::test]
+async fn files_beside_a_classifier_are_applied() {
+    let home = lamp("");
+    let long = "green, ".repeat(20);
+    let config = json!({"architectures": ["ViTForImageClassification"], "id2label": {"0": "red", "1": long, "2": "blue"}});
+    put(&home, "lamp/config.json", config.to_string().as_bytes());
+    put(
+        &home,
+        "lamp/preprocessor_config.json",
+        br#"{"image_processor_type": "ViTImageProcessor", "size": 8}"#,
+    );
+    put(&home, "lamp/model.toml", b"[predict]\n");
+    let floor = floor(home.path()).await;
+    let best = &prediction(&floor.send(Request::of("lamp").image(&png(9, 7, [0, 255, 0]))).await.unwrap())["labels"]
+        [0];
+    assert_eq!(best["label"], long);
+    // The softmax of -1, 1, -1.
+    assert!((best["score"].as_f64().unwrap() - 0.787).abs() < 1e-3, "{best}");
+    let settings = floor.state("lamp", 1).engine.unwrap().tasks.remove(0).settings;
+    let mean = settings.iter().find(|setting| setting.key == "predict.mean").unwrap();
+    assert_eq!((mean.value.as_str(), mean.origin.as_str()), ("[0.5, 0.5, 0.5]", "preprocessor_config.json"));
+    let heatmap = Request::of("lamp").image(&png(1, 1, [0; 3])).parameter("heatmap", Parameter::Bool(true));
+    refused(&floor.send(heatmap).await.unwrap_err(), "lamp has no heat map");
+}
+
+#[tokio::test]
+async fn an_empty_labels_file_gets_a_warning() {
+    let home = lamp("[predict]\nlabels_file = \"labels.txt\"\n");
+    put(&home, "lamp/labels.txt", b"\n");
+    let warnings = floor(home.path()).await.state("lamp", 1).engine.unwrap().warnings;
+    assert!(warnings.iter().any(|warning| warning.contains("labels.txt is empty")), "{warnings:?}");
+}
+
+#[tokio::test]
+async fn a_detector_with_implausible_scores_is_rejected_at_load() {
+    let home = tempfile::tempdir().unwrap();
+    put(&home, "find.onnx", &rows_of_six(&[]));
+    // A black image becomes rows of 12.
+    put(&home, "find.toml", b"[predict]\nboxes = \"end2end\"\nmean = [-12.0]\n");
+    let told = reason(&floor(home.path()).await, "find");
+    assert!(told.contains("line 2, predict.boxes") && told.contains("score 12, outside 0 to 1"), "{told}");
+}
+
+#[tokio::test]
+async fn an_export_of_anomalib_gives_a_verdict_and_a_heat_map() {
+    let network = Network {
+        nodes: &[
+            ("Identity", "", &["input"], &["anomaly_map"]),
+            ("GlobalMaxPool", "", &["input"], &["pred_score"]),
+        ],
+        inputs: &[("input", Type::Dims(FLOAT, &[1, 1, 4, 6]))],
+        outputs: &[
+            ("pred_score", Type::Dims(FLOAT, &[1, 1, 1, 1])),
+            ("anomaly_map", Type::Dims(FLOAT, &[1, 1, 4, 6])),
+        ],
+        ..Network::default()
+    };
+    let home = tempfile::tempdir().unwrap();
+    put(&home, "seal.onnx", &network.to_bytes());
+    let floor = floor(home.path()).await;
+    let request = |gray| Request::of("seal").image(&png(9, 9, [gray; 3]));
+    let good = prediction(&floor.send(request(0)).await.unwrap());
+    assert_eq!(
+        good,
+        json!({"anomaly": {"score": 0.0, "threshold": 0.5, "anomalous": false}, "verdict": "OK"})
+    );
+    let bad =
+        prediction(&floor.send(request(200).parameter("heatmap", Parameter::Bool(true))).await.unwrap());
+    assert_eq!((&bad["verdict"], &bad["heatmap"]["width"]), (&json!("NOK"), &json!(6)));
 }

@@ -2,10 +2,17 @@
 
 use std::cmp::Ordering;
 
+use super::{Output, verdict::is_probability};
 use crate::scores::{best_first, top};
 
 /// Largest index of a label: up to here, an FP32 counts without gaps.
 const LABEL_MAX: f32 = 16_777_216.0;
+
+/// How far the index of a label may be from a whole number.
+const LABEL_TOLERANCE: f32 = 0.01;
+
+/// The score with which some exports fill the rows behind their last box.
+const PADDING_SCORE: f32 = -1.0;
 
 /// A box that a model found.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -13,27 +20,69 @@ pub(crate) struct DetectedBox {
     /// The index of its label.
     pub(crate) index: usize,
     pub(crate) score: f32,
-    /// Left, top, right, bottom.
+    /// Left, top, right, bottom; of a rotated box, before its rotation.
     pub(crate) corners: [f32; 4],
+    /// Its row in the output, which has its mask, keypoints or angle.
+    pub(crate) row: usize,
 }
 
-/// Numbers with their dimensions.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Numbers<'a> {
-    pub(crate) values: &'a [f32],
-    pub(crate) dims: &'a [u64],
-}
-
-impl Numbers<'_> {
-    /// The dimensions behind the batch, which is one image: a leading 1 is dropped while there are more than `rank`.
-    pub(super) fn dims(&self, rank: usize) -> &[u64] {
-        let mut dims = self.dims;
-        while let [1, rest @ ..] = dims
-            && rank < dims.len()
-        {
-            dims = rest;
+impl DetectedBox {
+    /// # Errors
+    /// A value is not finite.
+    pub(super) fn new(row: usize, index: usize, score: f32, corners: [f32; 4]) -> Result<Self, String> {
+        if score.is_finite() && corners.iter().all(|corner| corner.is_finite()) {
+            Ok(Self { index, score, corners, row })
+        } else {
+            Err("it holds a box that is not a number".to_owned())
         }
-        dims
+    }
+
+    pub(super) fn is_inverted(&self) -> bool {
+        let [left, top, right, bottom] = self.corners;
+        right < left || bottom < top
+    }
+}
+
+/// The corners of a box that is given by its centre, width and height.
+pub(super) fn from_centre([x, y, width, height]: [f32; 4]) -> [f32; 4] {
+    [x - width / 2.0, y - height / 2.0, x + width / 2.0, y + height / 2.0]
+}
+
+/// Maps the two points of a box.
+pub(super) fn both_corners(
+    [left, top, right, bottom]: [f32; 4],
+    map: impl Fn([f32; 2]) -> [f32; 2],
+) -> [f32; 4] {
+    let [[left, top], [right, bottom]] = [[left, top], [right, bottom]].map(map);
+    [left, top, right, bottom]
+}
+
+/// Which boxes are read from an output.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ScoreFilter {
+    pub(super) threshold: f32,
+    pub(super) expects_probabilities: bool,
+}
+
+impl ScoreFilter {
+    /// # Errors
+    /// The score is implausible, so the output is not what the settings say.
+    pub(super) fn keeps(self, score: f32) -> Result<bool, String> {
+        if score.is_nan() {
+            return Err("it holds a score that is not a number".to_owned());
+        }
+        if self.expects_probabilities && !is_probability(score) && score != PADDING_SCORE {
+            return Err(format!(
+                "it holds the score {score}, outside 0 to 1: `boxes` names another detector's format \
+                 (docs/guides/detection.md); if the scores are not probabilities, set activation = \"none\""
+            ));
+        }
+        Ok(self.threshold <= score)
+    }
+
+    #[cfg(test)]
+    pub(super) const fn of(threshold: f32) -> Self {
+        Self { threshold, expects_probabilities: true }
     }
 }
 
@@ -42,11 +91,11 @@ impl Numbers<'_> {
 ///
 /// # Errors
 /// The outputs do not fit each other, or hold what is no number.
-pub(crate) fn corners(
-    boxes: Numbers<'_>,
-    scores: Numbers<'_>,
-    classes: Option<Numbers<'_>>,
-    threshold: f32,
+pub(super) fn corners(
+    boxes: &Output,
+    scores: &Output,
+    classes: Option<&Output>,
+    filter: ScoreFilter,
 ) -> Result<Vec<DetectedBox>, String> {
     let [count, 4] = *boxes.dims(2) else {
         return Err(format!("the boxes have the shape {:?}: [n, 4] is understood", boxes.dims));
@@ -59,7 +108,7 @@ pub(crate) fn corners(
         return Err(format!(
             "there are {count} boxes, but the scores have the shape {:?} and the labels {:?}",
             scores.dims,
-            classes.map(|classes| classes.dims)
+            classes.map(|classes| &classes.dims)
         ));
     }
     let mut found = Vec::new();
@@ -68,8 +117,8 @@ pub(crate) fn corners(
         if let Some(classes) = classes {
             index = label_index(classes.values[of], 0)?;
         }
-        if threshold <= score {
-            found.push(checked(index, score, *corners)?);
+        if filter.keeps(score)? {
+            found.push(DetectedBox::new(of, index, score, *corners)?);
         }
     }
     Ok(found)
@@ -91,34 +140,28 @@ pub(super) fn best(scores: impl Iterator<Item = f32>) -> Result<(usize, f32), St
 
 /// The index of a label, of so many; 0 where nobody says how many there are.
 pub(super) fn label_index(class: f32, labels: usize) -> Result<usize, String> {
-    if !(0.0..=LABEL_MAX).contains(&class) {
+    if !(0.0..=LABEL_MAX).contains(&class) || LABEL_TOLERANCE < (class - class.round()).abs() {
         return Err(format!("it holds a label's index that is {class}"));
     }
-    match class as usize {
+    match class.round() as usize {
         index if labels == 0 || index < labels => Ok(index),
         index => Err(format!("it holds the label {index}, of {labels} labels: they are another model's")),
     }
 }
 
-pub(super) fn checked(index: usize, score: f32, corners: [f32; 4]) -> Result<DetectedBox, String> {
-    if score.is_finite() && corners.iter().all(|corner| corner.is_finite()) {
-        Ok(DetectedBox { index, score, corners })
-    } else {
-        Err("it holds a box that is not a number".to_owned())
-    }
+pub(super) fn by_score(a: &DetectedBox, b: &DetectedBox) -> Ordering {
+    best_first(f64::from(a.score), f64::from(b.score))
 }
 
 /// The `count` best boxes, best first, without those that share more than `shared_max` of their union with a better one
 /// of their label. `None` drops no box for another.
 pub(crate) fn suppress(found: &[DetectedBox], shared_max: Option<f32>, count: usize) -> Vec<DetectedBox> {
-    let order =
-        |a: &DetectedBox, b: &DetectedBox| -> Ordering { best_first(f64::from(a.score), f64::from(b.score)) };
     let Some(shared_max) = shared_max else {
-        return top(found, count, order).into_iter().map(|at| found[at]).collect();
+        return top(found, count, by_score).into_iter().map(|at| found[at]).collect();
     };
     let mut kept: Vec<DetectedBox> = Vec::new();
     // Each is compared with what is kept alone, so the work is bounded by both numbers.
-    for at in top(found, found.len(), order) {
+    for at in top(found, found.len(), by_score) {
         if kept.len() == count {
             break;
         }
@@ -147,25 +190,34 @@ mod tests {
     use super::*;
 
     fn found(index: usize, score: f32, corners: [f32; 4]) -> DetectedBox {
-        DetectedBox { index, score, corners }
+        DetectedBox { index, score, corners, row: 1 }
     }
 
     #[test]
     fn separate_outputs_belong_together() {
-        let boxes = Numbers { values: &[0.0, 0.0, 1.0, 1.0, 2.0, 2.0, 3.0, 3.0], dims: &[1, 2, 4] };
-        let scores = Numbers { values: &[0.3, 0.8], dims: &[1, 2] };
-        let classes = Numbers { values: &[4.0, 2.0], dims: &[1, 2] };
+        let boxes = &Output::of(&[1, 2, 4], &[0.0, 0.0, 1.0, 1.0, 2.0, 2.0, 3.0, 3.0]);
+        let scores = &Output::of(&[1, 2], &[0.3, 0.8]);
+        let classes = &Output::of(&[1, 2], &[4.0, 2.0]);
+        let half = ScoreFilter::of(0.5);
         let one = found(2, 0.8, [2.0, 2.0, 3.0, 3.0]);
-        assert_eq!(corners(boxes, scores, Some(classes), 0.5), Ok(vec![one]));
-        let each = Numbers { values: &[0.1, 0.2, 0.3, 0.9, 0.1, 0.2], dims: &[1, 2, 3] };
-        assert_eq!(corners(boxes, each, None, 0.5), Ok(vec![DetectedBox { index: 0, score: 0.9, ..one }]));
-        assert!(corners(boxes, each, Some(classes), 0.5).is_err());
-        let strange = Numbers { values: &[-1.0, f32::NAN], dims: &[2] };
-        assert!(corners(boxes, scores, Some(strange), 0.5).unwrap_err().contains("index that is -1"));
-        assert!(corners(scores, scores, None, 0.5).is_err());
-        let none = Numbers { values: &[], dims: &[0, 4] };
-        let nothing = Numbers { values: &[], dims: &[0] };
-        assert_eq!(corners(none, nothing, Some(nothing), 0.5), Ok(vec![]));
+        assert_eq!(corners(boxes, scores, Some(classes), half), Ok(vec![one]));
+        let each = &Output::of(&[1, 2, 3], &[0.1, 0.2, 0.3, 0.9, 0.1, 0.2]);
+        assert_eq!(corners(boxes, each, None, half), Ok(vec![DetectedBox { index: 0, score: 0.9, ..one }]));
+        assert!(corners(boxes, each, Some(classes), half).is_err());
+        let strange = &Output::of(&[2], &[-1.0, f32::NAN]);
+        assert!(corners(boxes, scores, Some(strange), half).unwrap_err().contains("index that is -1"));
+        assert!(corners(boxes, scores, Some(scores), half).unwrap_err().contains("index that is 0.3"));
+        assert!(corners(scores, scores, None, half).is_err());
+        let nothing = &Output::of(&[0], &[]);
+        assert_eq!(corners(&Output::of(&[0, 4], &[]), nothing, Some(nothing), half), Ok(vec![]));
+    }
+
+    #[test]
+    fn logits_are_rejected_even_below_the_threshold() {
+        let filter = ScoreFilter::of(0.5);
+        assert!(filter.keeps(-4.2).is_err() && filter.keeps(12.0).is_err());
+        assert_eq!(filter.keeps(PADDING_SCORE), Ok(false));
+        assert_eq!(ScoreFilter { expects_probabilities: false, ..filter }.keeps(12.0), Ok(true));
     }
 
     #[test]

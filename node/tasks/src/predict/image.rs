@@ -6,8 +6,13 @@
 use std::io::Cursor;
 
 use image::{
-    DynamicImage, ImageDecoder, Limits,
-    codecs::{bmp::BmpDecoder, jpeg::JpegDecoder, png::PngDecoder, tiff::TiffDecoder},
+    DynamicImage, ExtendedColorType, ImageDecoder, ImageEncoder as _, Limits,
+    codecs::{
+        bmp::BmpDecoder,
+        jpeg::JpegDecoder,
+        png::{PngDecoder, PngEncoder},
+        tiff::TiffDecoder,
+    },
 };
 use lineside_node_repository::clipped;
 use lineside_node_runtime::backend::guarded;
@@ -41,6 +46,16 @@ pub(crate) fn decode(file: &[u8], gray: bool) -> Result<Image, String> {
     guarded(|| decode_file(file, gray)).unwrap_or_else(|panic| {
         Err(format!("the image cannot be decoded: {}", clipped(&panic, COMPLAINT_CHARS_MAX)))
     })
+}
+
+/// A PNG file of one gray byte per pixel. `bytes` has exactly `width` times `height` of them.
+///
+/// # Errors
+/// A side is 0.
+pub(crate) fn encode_gray_png([width, height]: [u32; 2], bytes: &[u8]) -> Result<Vec<u8>, String> {
+    let mut file = Vec::new();
+    let written = PngEncoder::new(&mut file).write_image(bytes, width, height, ExtendedColorType::L8);
+    written.map(|()| file).map_err(|error| error.to_string())
 }
 
 fn decode_file(file: &[u8], gray: bool) -> Result<Image, String> {

@@ -10,139 +10,188 @@ pub(super) fn sections(predict: Option<&Predict>) -> Vec<Section> {
         Section {
             name: "predict",
             is_there: predict.is_some(),
-            about: "An image in, labels or boxes out.",
+            about: "An image in; labels, boxes, an anomaly score or a vector out. \
+                    The model's own files supply keys that are not set.",
             rows: self::predict(predict.unwrap_or(&Predict::default())),
         },
         Section {
             name: "predict.verdict",
             is_there: verdict.is_some(),
-            about: "The verdict. The top label decides it, or with boxes, any box.",
+            about: "The verdict. The top label decides it; with a sigmoid or boxes, any label outside `ok`.",
             rows: self::verdict(verdict.unwrap_or(&Verdict::default())),
         },
     ]
 }
 
-/// Its rows in the order of the work: image, elements, scores, boxes.
 fn predict(predict: &Predict) -> Vec<Row> {
+    // A new key does not compile until it is named here, beside its row.
     let Predict {
-        input,
-        size,
-        resize,
-        resize_short,
-        pad,
-        filter,
-        layout,
-        channels,
-        scale,
-        mean,
-        std,
+        use_config: _,
+        input: _,
+        size: _,
+        resize: _,
+        resize_short: _,
+        resize_long: _,
+        resize_to: _,
+        crop_rounding: _,
+        stride: _,
+        pad: _,
+        filter: _,
+        layout: _,
+        channels: _,
+        scale: _,
+        mean: _,
+        std: _,
         output: _,
         labels: _,
         labels_file: _,
+        activation: _,
         softmax: _,
         top_k: _,
         threshold: _,
         boxes: _,
-        further: _,
         boxes_output: _,
         scores_output: _,
         classes_output: _,
         coordinates: _,
+        clip: _,
         nms: _,
         max_boxes: _,
+        masks_output: _,
+        polygons: _,
+        keypoints: _,
+        rotated: _,
+        anomaly: _,
+        heatmap_output: _,
+        embedding: _,
         verdict: _,
     } = predict;
-    let mut rows = vec![
-        open(
-            "input",
-            written(input),
-            "the only one",
-            "\"image\"",
-            "The image input. The model must have no other.",
-        ),
+    [geometry, pixels, scores, boxes, shapes].into_iter().flat_map(|rows| rows(predict)).collect()
+}
+
+fn geometry(predict: &Predict) -> Vec<Row> {
+    vec![
+        row("use_config", predict.use_config, "Read `config.json` and `preprocessor_config.json`."),
+        open("input", written(&predict.input), "the only one", "\"image\"", "The image input."),
         open(
             "size",
-            written(size),
+            written(predict.size),
             "from the model, where fixed",
             "[224, 224]",
             "Input `[width, height]`, 1 to 4096 each.",
         ),
         open(
             "resize",
-            written(resize),
-            "\"stretch\", or as the export of a YOLO says",
+            written(predict.resize),
+            "\"stretch\"",
             "\"fit\"",
-            "`\"stretch\"`, `\"fit\"` (letterbox) or `\"crop\"` (centre crop).",
+            "`\"stretch\"`, `\"fit\"` (letterbox), `\"crop\"` (centre crop) or `\"shortest\"` (size varies).",
         ),
         open(
             "resize_short",
-            written(resize_short),
+            written(predict.resize_short),
             "the shortest that fills size",
             "256",
-            "With `crop`, the short side before cropping, such as 256 for 224.",
+            "With `crop` or `shortest`, the short side after resizing.",
         ),
-        open("pad", written(pad), "[114, 114, 114]", "[0, 0, 0]", "With `fit`, the RGB padding colour."),
+        open(
+            "resize_long",
+            written(predict.resize_long),
+            "4096",
+            "1333",
+            "With `shortest`, the limit of the long side.",
+        ),
+        open(
+            "resize_to",
+            written(predict.resize_to),
+            "size",
+            "[256, 256]",
+            "Resize to this size, then crop the centre to `size`.",
+        ),
+        open(
+            "crop_rounding",
+            written(predict.crop_rounding),
+            "\"even\"",
+            "\"down\"",
+            "Crop offset: `\"even\"` (torchvision), `\"down\"` (transformers) or `\"none\"`.",
+        ),
+        open(
+            "stride",
+            written(predict.stride),
+            "0: none",
+            "32",
+            "`fit` pads only up to a multiple of this; `shortest` rounds down to one.",
+        ),
+        open(
+            "pad",
+            written(predict.pad),
+            "[114, 114, 114]",
+            "[0, 0, 0]",
+            "With `fit`, the RGB padding colour.",
+        ),
+    ]
+}
+
+fn pixels(predict: &Predict) -> Vec<Row> {
+    vec![
         open(
             "filter",
-            written(filter),
+            written(predict.filter),
             "\"bilinear\"; \"linear\" for boxes",
             "\"bicubic\"",
-            "`\"bilinear\"` or `\"bicubic\"` (Pillow, torchvision), `\"linear\"` (OpenCV), or `\"nearest\"`.",
+            "Pillow's `\"nearest\"`, `\"bilinear\"`, `\"bicubic\"`, `\"lanczos\"`, or OpenCV's `\"linear\"`.",
         ),
         open(
             "layout",
-            written(layout),
+            written(predict.layout),
             "from the model's shape, else \"nchw\"",
             "\"nhwc\"",
             "`\"nchw\"` or `\"nhwc\"`. The batch dimension must be 1, dynamic or absent.",
         ),
         open(
             "channels",
-            written(channels),
+            written(predict.channels),
             "\"gray\" for one channel, else \"rgb\"",
             "\"bgr\"",
             "`\"rgb\"`, `\"bgr\"` or `\"gray\"` (ITU-R BT.601).",
         ),
         open(
             "scale",
-            scale.and_then(float),
+            predict.scale.and_then(float),
             "1/255",
             "1.0",
             "Each element is (pixel x `scale` - `mean`) / `std`, for pixels from 0 to 255.",
         ),
         open(
             "mean",
-            mean.as_deref().and_then(floats),
+            predict.mean.as_deref().and_then(floats),
             "[0]",
             "[0.485, 0.456, 0.406]",
             "One value, or one per channel in the order of `channels`.",
         ),
         open(
             "std",
-            std.as_deref().and_then(floats),
+            predict.std.as_deref().and_then(floats),
             "[1]",
             "[0.229, 0.224, 0.225]",
             "Like `mean`, but not 0.",
         ),
-    ];
-    rows.extend(answers(predict));
-    rows
+    ]
 }
 
-/// The rows of what a model's outputs are.
-fn answers(predict: &Predict) -> Vec<Row> {
+fn scores(predict: &Predict) -> Vec<Row> {
     vec![
         open(
             "output",
             written(&predict.output),
             "the only one",
             "\"scores\"",
-            "The output with scores or boxes.",
+            "The output with the scores, boxes or vector.",
         ),
         row(
             "labels",
             &predict.labels,
-            "Up to 100,000 names of 100 characters, in score order. Also used for `classification`.",
+            "Up to 100,000 names of 1000 characters, in score order. Also used for `classification`.",
         ),
         open(
             "labels_file",
@@ -151,34 +200,60 @@ fn answers(predict: &Predict) -> Vec<Row> {
             "\"labels.txt\"",
             "The same as a file of up to 1 MiB, one name per line.",
         ),
-        row("softmax", predict.softmax, "Apply softmax, for outputs that are logits."),
+        open(
+            "activation",
+            written(predict.activation),
+            "\"none\"",
+            "\"softmax\"",
+            "`\"softmax\"`, `\"sigmoid\"` or `\"none\"`. Set `\"none\"` to allow box scores outside 0 to 1.",
+        ),
+        open("softmax", written(predict.softmax), "false", "true", "`true` is `activation = \"softmax\"`."),
         row("top_k", predict.top_k, "Maximum labels in a response, 1 to 1000."),
         open(
             "threshold",
             predict.threshold.and_then(float),
-            "none; 0.25 for boxes",
+            "none; 0.25 for boxes; 0.5 for anomalies",
             "0.5",
-            "Omit lower scores.",
+            "Omit lower scores. With `anomaly`, a higher score fails.",
         ),
+        open("anomaly", written(predict.anomaly), "false", "true", "`output` is an anomaly score."),
+        open(
+            "heatmap_output",
+            written(&predict.heatmap_output),
+            "none",
+            "\"anomaly_map\"",
+            "With `anomaly`, the score of each pixel.",
+        ),
+        open(
+            "embedding",
+            written(predict.embedding),
+            "none",
+            "\"cls\"",
+            "Return a vector: `\"pooled\"` (the output as it is), `\"cls\"` (row 0) or `\"mean\"`.",
+        ),
+    ]
+}
+
+fn boxes(predict: &Predict) -> Vec<Row> {
+    vec![
         open(
             "boxes",
             written(predict.boxes),
             "none: the model classifies",
             "\"yolo\"",
-            "`\"yolo\"` (inferred), `\"yolov8\"`, `\"yolov5\"`, `\"end2end\"`, or `\"xyxy\"` for separate \
-             outputs. See docs/guides/images.md#yolo-detectors.",
+            "`\"yolo\"` (inferred), `\"yolov8\"`, `\"yolov5\"`, `\"end2end\"`, `\"rtdetr\"`, `\"detr\"` or `\"xyxy\"`.",
         ),
         open(
             "boxes_output",
             written(&predict.boxes_output),
-            "none (required for xyxy)",
+            "none (required for xyxy and detr)",
             "\"boxes\"",
-            "Corners `[n, 4]`: left, top, right, bottom.",
+            "Boxes `[n, 4]`.",
         ),
         open(
             "scores_output",
             written(&predict.scores_output),
-            "none (required for xyxy)",
+            "none (required for xyxy and detr)",
             "\"scores\"",
             "Scores `[n]` or `[n, labels]`.",
         ),
@@ -187,13 +262,16 @@ fn answers(predict: &Predict) -> Vec<Row> {
             written(&predict.classes_output),
             "the best of the scores",
             "\"labels\"",
-            "Label indices `[n]`.",
+            "Label indices `[n]`. With `anomaly`, the model's own decision.",
         ),
-        row(
+        open(
             "coordinates",
-            predict.coordinates,
+            written(predict.coordinates),
+            "\"pixels\"; \"relative\" for detr and rtdetr",
+            "\"relative\"",
             "`\"pixels\"` of the model's input, or `\"relative\"` to its size.",
         ),
+        open("clip", written(predict.clip), "true", "false", "Clip boxes to the image."),
         open(
             "nms",
             predict.nms.and_then(float),
@@ -201,7 +279,46 @@ fn answers(predict: &Predict) -> Vec<Row> {
             "0.5",
             "IoU threshold for non-maximum suppression, per label.",
         ),
-        row("max_boxes", predict.max_boxes, "Maximum boxes in a response, 1 to 1000."),
+        open(
+            "max_boxes",
+            written(predict.max_boxes),
+            "100",
+            "300",
+            "Maximum boxes in a response, 1 to 1000.",
+        ),
+    ]
+}
+
+fn shapes(predict: &Predict) -> Vec<Row> {
+    vec![
+        open(
+            "masks_output",
+            written(&predict.masks_output),
+            "a second output of four dimensions",
+            "\"output1\"",
+            "The mask prototypes of a YOLO segmentation model.",
+        ),
+        open(
+            "polygons",
+            written(predict.polygons),
+            "true",
+            "false",
+            "With `masks_output`, return the outlines of each mask.",
+        ),
+        open(
+            "keypoints",
+            written(predict.keypoints),
+            "none",
+            "[17, 3]",
+            "Keypoints per box, and values per keypoint: 2, or 3 with a score.",
+        ),
+        open(
+            "rotated",
+            written(predict.rotated),
+            "false",
+            "true",
+            "The last value of a box is its angle in radians.",
+        ),
     ]
 }
 
@@ -210,16 +327,16 @@ fn verdict(Verdict { ok, min_score, pass, fail }: &Verdict) -> Vec<Row> {
         open(
             "ok",
             Some(ok).filter(|ok| !ok.is_empty()).and_then(written),
-            "none (required, except for boxes)",
+            "none (required, except for boxes and sigmoid)",
             "[\"good\"]",
             "Labels that pass.",
         ),
         open(
             "min_score",
             min_score.and_then(float),
-            "none; threshold for boxes",
+            "none; threshold for boxes; 0.5 for sigmoid",
             "0.8",
-            "Score that the top label needs to pass, or that a box needs to count.",
+            "Score that the top label needs to pass, or that a box or sigmoid label needs to count.",
         ),
         row("pass", pass, "Verdict for a good part: 1 to 32 ASCII characters, without spaces."),
         row("fail", fail, "Verdict for all other parts."),

@@ -2,67 +2,50 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The section `[predict]`.
+use crate::scores::Activation;
+
+/// The section `[predict]`. `rows.rs` documents each key and its default.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Predict {
-    /// The input that takes the image. Default: the only one.
     pub(crate) input: Option<String>,
-    /// `[width, height]` of the input in pixels. Default: from the model, where it is fixed.
     pub(crate) size: Option<[u32; 2]>,
-    /// How an image of another size is brought to `size`. Default: [`Resize::Stretch`].
     pub(crate) resize: Option<Resize>,
-    /// With `resize = "crop"`: length of the image's short side before `size` is cut out of its middle. Default: the
-    /// shortest that fills `size`.
     pub(crate) resize_short: Option<u32>,
-    /// With `resize = "fit"`: the colour of the bars, red, green, blue of 0 to 255. Default: `[114, 114, 114]`.
+    pub(crate) resize_long: Option<u32>,
+    pub(crate) resize_to: Option<[u32; 2]>,
+    pub(crate) crop_rounding: Option<CropRounding>,
+    pub(crate) stride: Option<u32>,
     pub(crate) pad: Option<[u8; 3]>,
-    /// How pixels in between are found. Default: as models of this kind are trained, which is [`Filter::Linear`] for boxes,
-    /// else [`Filter::Bilinear`].
     pub(crate) filter: Option<Filter>,
-    /// Order of the input's dimensions. Default: as the model's shape says, else `nchw`.
     pub(crate) layout: Option<Layout>,
-    /// Which channels, in which order. Default: `gray` for a model of one channel, else `rgb`.
     pub(crate) channels: Option<Channels>,
-    /// A pixel's value of 0 to 255 is multiplied by this, then `mean` is taken off and it is divided by `std`. Default:
-    /// 1/255; a model that takes UINT8 gets the values as they are.
     pub(crate) scale: Option<f32>,
-    /// One for all channels, or one for each, in the order of `channels`. Default: 0.
     pub(crate) mean: Option<Vec<f32>>,
-    /// Divides the values, one number for each channel. Default: 1.
     pub(crate) std: Option<Vec<f32>>,
-    /// The output with a score per label, or the one of boxes. Default: the only one.
     pub(crate) output: Option<String>,
-    /// The labels, in the order of the scores.
     pub(crate) labels: Vec<String>,
-    /// A file with the labels, one a line.
     pub(crate) labels_file: Option<String>,
-    /// Whether the output holds logits, which softmax turns into shares of 1.
-    pub(crate) softmax: bool,
-    /// Most labels in an answer, best first. A request can ask for another number.
+    pub(crate) activation: Option<Activation>,
+    pub(crate) softmax: Option<bool>,
     pub(crate) top_k: u32,
-    /// Labels and boxes of a lower score are left out. A request can ask for another. Default: none for labels, 0.25
-    /// for boxes.
     pub(crate) threshold: Option<f32>,
-    /// The model finds boxes, in this form.
     pub(crate) boxes: Option<BoxForm>,
-    /// Numbers of a box behind those that are read, where the file says how many.
-    #[serde(skip)]
-    pub(crate) further: Option<usize>,
-    /// With `boxes = "xyxy"`: the output of corners, `[n, 4]`.
     pub(crate) boxes_output: Option<String>,
-    /// Likewise: the output of scores, `[n]`, or `[n, labels]`.
     pub(crate) scores_output: Option<String>,
-    /// Likewise: the output of the labels' indices, `[n]`. Default: the best of the scores.
     pub(crate) classes_output: Option<String>,
-    /// What the boxes are measured in.
-    pub(crate) coordinates: Coordinates,
-    /// Of two boxes of one label that share more than this of their union, the better one stays. Default: 0.45 for
-    /// `yolov8` and `yolov5`; no box is dropped for the others, which have done it.
+    pub(crate) coordinates: Option<Coordinates>,
+    pub(crate) clip: Option<bool>,
     pub(crate) nms: Option<f32>,
-    /// Most boxes in an answer, best first.
-    pub(crate) max_boxes: u32,
-    /// How the answer becomes one word. Default: it has none.
+    pub(crate) max_boxes: Option<u32>,
+    pub(crate) masks_output: Option<String>,
+    pub(crate) polygons: Option<bool>,
+    pub(crate) keypoints: Option<[u16; 2]>,
+    pub(crate) rotated: Option<bool>,
+    pub(crate) anomaly: Option<bool>,
+    pub(crate) heatmap_output: Option<String>,
+    pub(crate) embedding: Option<Embedding>,
+    pub(crate) use_config: bool,
     pub(crate) verdict: Option<Verdict>,
 }
 
@@ -73,6 +56,10 @@ impl Default for Predict {
             size: None,
             resize: None,
             resize_short: None,
+            resize_long: None,
+            resize_to: None,
+            crop_rounding: None,
+            stride: None,
             pad: None,
             filter: None,
             layout: None,
@@ -83,19 +70,53 @@ impl Default for Predict {
             output: None,
             labels: Vec::new(),
             labels_file: None,
-            softmax: false,
+            activation: None,
+            softmax: None,
             top_k: 5,
             threshold: None,
             boxes: None,
-            further: None,
             boxes_output: None,
             scores_output: None,
             classes_output: None,
-            coordinates: Coordinates::Pixels,
+            coordinates: None,
+            clip: None,
             nms: None,
-            max_boxes: 100,
+            max_boxes: None,
+            masks_output: None,
+            polygons: None,
+            keypoints: None,
+            rotated: None,
+            anomaly: None,
+            heatmap_output: None,
+            embedding: None,
+            use_config: true,
             verdict: None,
         }
+    }
+}
+
+impl Predict {
+    pub(super) fn is_anomaly(&self) -> bool {
+        self.anomaly == Some(true)
+    }
+
+    pub(super) fn has_labels(&self) -> bool {
+        !self.labels.is_empty() || self.labels_file.is_some()
+    }
+
+    /// Whether a part of the resized image is cut off.
+    pub(super) fn crops(&self) -> bool {
+        self.resize == Some(Resize::Crop) || self.resize_to.is_some()
+    }
+
+    pub(super) fn min_score(&self) -> Option<f32> {
+        self.verdict.as_ref()?.min_score
+    }
+
+    /// Whether scores are meant as probabilities. A limit outside 0 to 1 was written for raw scores.
+    pub(super) fn expects_probabilities(&self) -> bool {
+        let mut limits = self.threshold.into_iter().chain(self.min_score());
+        self.activation != Some(Activation::None) && limits.all(|limit| (0.0..=1.0).contains(&limit))
     }
 }
 
@@ -109,6 +130,20 @@ pub(crate) enum Resize {
     Fit,
     /// Filling the input; what stands over is cut off on both sides.
     Crop,
+    /// The short side to `resize_short`, in proportion. The input takes the size that results.
+    Shortest,
+}
+
+/// Where a centre crop begins when the margin is an odd number of pixels.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum CropRounding {
+    /// At the even pixel: torchvision, timm, Ultralytics.
+    Even,
+    /// At the lower pixel: transformers.
+    Down,
+    /// Between two pixels, and the resized image's sides are not rounded either.
+    None,
 }
 
 /// How pixels in between are found. When an image is made smaller, all of its pixels count, but for [`Filter::Linear`].
@@ -123,6 +158,8 @@ pub(crate) enum Filter {
     Linear,
     /// Curves through four neighbours.
     Bicubic,
+    /// A windowed sinc over six neighbours.
+    Lanczos,
 }
 
 /// Order of an image input's dimensions.
@@ -171,6 +208,32 @@ pub(crate) enum BoxForm {
     End2End,
     /// Separate outputs: corners, scores, indices of labels.
     Xyxy,
+    /// Separate outputs: centre, width and height `[1, n, 4]`, and logits `[1, n, labels]`.
+    Detr,
+    /// Centre, width, height, score, index of the label: `[1, n, 6]`.
+    RtDetr,
+}
+
+impl BoxForm {
+    pub(super) const fn is_yolo(self) -> bool {
+        matches!(self, Self::Yolo | Self::YoloV8 | Self::YoloV5 | Self::End2End)
+    }
+
+    pub(super) const fn has_separate_outputs(self) -> bool {
+        matches!(self, Self::Xyxy | Self::Detr)
+    }
+}
+
+/// How an output becomes an image's vector.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Embedding {
+    /// The output is the vector.
+    Pooled,
+    /// Row 0 of `[1, tokens, width]`.
+    Cls,
+    /// The mean over the tokens of `[1, tokens, width]`, or over the positions of `[1, channels, height, width]`.
+    Mean,
 }
 
 /// What boxes are measured in.

@@ -5,13 +5,17 @@
 //! | YOLOv8, 9, 11, 12 | `[1, 4 + labels, n]` | centre, width, height, a score per label |
 //! | YOLOv5, v7 | `[1, n, 5 + labels]` | centre, width, height, whether there is anything, a score per label |
 //! | YOLOv10, 26, and every export with its own NMS | `[1, n, 6]` | corners, score, index of the label |
+//! | RT-DETR; rotated boxes after NMS | `[1, n, 6]` | centre, width, height, score, index of the label |
 //!
-//! Masks and keypoints are further numbers behind these, which are passed over. With two labels, `[1, 300, 6]` can be read
+//! Masks, keypoints and angles are further numbers behind these. With two labels, `[1, 300, 6]` can be read
 //! in two ways, and the wrong one makes boxes that look like boxes. So the shape is held against the labels and against
 //! the number of boxes that a head of YOLO has for its input; what is then still open is refused until the settings say it.
 
-use super::boxes::{DetectedBox, Numbers, best, checked, label_index};
-use crate::predict::settings::BoxForm;
+use super::{
+    Output,
+    boxes::{DetectedBox, ScoreFilter, best, from_centre, label_index},
+    settings::BoxForm,
+};
 
 /// Sides of the squares in which the usual heads of YOLO look for a box each, in pixels.
 const STRIDES: [u64; 3] = [8, 16, 32];
@@ -26,10 +30,12 @@ pub(crate) struct ExpectedOutput {
     pub(crate) form: BoxForm,
     /// 0 where nobody says how many there are.
     pub(crate) labels: usize,
-    /// Numbers of a box behind those that are read.
+    /// Numbers of a box behind its scores.
     pub(crate) further: usize,
+    pub(crate) is_rotated: bool,
+    pub(crate) is_relative: bool,
     /// Width and height of the model's input.
-    pub(crate) input: (u32, u32),
+    pub(crate) input: [u32; 2],
 }
 
 /// How the numbers of an output are read.
@@ -79,6 +85,7 @@ impl ExpectedOutput {
     pub(crate) fn reading(&self, dims: &[i64]) -> Result<Option<BoxLayout>, String> {
         let (a, b) = match *dims {
             [] => return Ok(None),
+            [-1, 7] if self.further == 0 => return Err(FLAT.to_owned()),
             [a, b] | [_, a, b] => (a, b),
             _ => return Err(format!("its shape is {dims:?}: {UNDERSTOOD}")),
         };
@@ -118,7 +125,7 @@ impl ExpectedOutput {
         };
         // Where nobody says how many labels there are, there are more boxes than numbers of each.
         let (may_be_by_number, may_be_by_box) = match self.labels {
-            0 if a >= 0 && b >= 0 => (a <= b, b < a),
+            0 if a >= 0 && b >= 0 && self.kinds() != [BoxNumbers::Finished] => (a <= b, b < a),
             _ => (true, true),
         };
         let of_kind = |kind: BoxNumbers| {
@@ -135,15 +142,14 @@ impl ExpectedOutput {
             BoxForm::Yolo => &[BoxNumbers::Scores, BoxNumbers::Objectness, BoxNumbers::Finished],
             BoxForm::YoloV8 => &[BoxNumbers::Scores],
             BoxForm::YoloV5 => &[BoxNumbers::Objectness],
-            BoxForm::End2End => &[BoxNumbers::Finished],
-            BoxForm::Xyxy => &[],
+            BoxForm::End2End | BoxForm::RtDetr => &[BoxNumbers::Finished],
+            BoxForm::Xyxy | BoxForm::Detr => &[],
         }
     }
 
     /// How many boxes the usual head has for the input.
     fn usual_count(&self, kind: BoxNumbers) -> Option<u64> {
-        let width = u64::from(self.input.0);
-        let height = u64::from(self.input.1);
+        let [width, height] = self.input.map(u64::from);
         let is_whole = STRIDES.iter().all(|side| width.is_multiple_of(*side) && height.is_multiple_of(*side));
         let squares =
             is_whole.then(|| STRIDES.iter().map(|side| width / side * (height / side)).sum::<u64>())?;
@@ -154,60 +160,116 @@ impl ExpectedOutput {
         }
     }
 
-    /// The boxes of at least this score, and how they were read.
+    /// The output as a table of boxes.
     ///
     /// # Errors
-    /// The output has other dimensions, or holds what is no number.
-    pub(crate) fn found(
-        &self,
-        output: Numbers<'_>,
-        threshold: f32,
-    ) -> Result<(Vec<DetectedBox>, BoxNumbers), String> {
+    /// It has other dimensions, or is that of YOLOX.
+    pub(super) fn rows<'a>(&self, output: &'a Output) -> Result<Rows<'a>, String> {
         let dims: Vec<i64> =
             output.dims(2).iter().map(|dim| i64::try_from(*dim).unwrap_or(i64::MAX)).collect();
-        let [a, b] = dims[..] else { return Err(format!("its shape is {:?}: {UNDERSTOOD}", output.dims)) };
-        let Some(BoxLayout { kind, by_number }) = self.reading(&dims)? else {
-            return Err(format!("its shape is {:?}: {UNDERSTOOD}", output.dims));
-        };
-        let (numbers, count) = if by_number { (a as usize, b as usize) } else { (b as usize, a as usize) };
-        let at = |number: usize, of: usize| {
-            output.values[if by_number { number * count + of } else { of * numbers + number }]
-        };
-        let scores = kind.before_scores()..numbers.saturating_sub(self.further);
+        let unknown = || format!("its shape is {:?}: {UNDERSTOOD}", output.dims);
+        let [a, b] = dims[..] else { return Err(unknown()) };
+        let layout = self.reading(&dims)?.ok_or_else(unknown)?;
+        let (numbers, count) =
+            if layout.by_number { (a as usize, b as usize) } else { (b as usize, a as usize) };
+        let rows = Rows { expected: *self, layout, values: &output.values, numbers, count };
+        if rows.is_undecoded() { Err(YOLOX.to_owned()) } else { Ok(rows) }
+    }
+}
+
+/// An output whose layout is known.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rows<'a> {
+    expected: ExpectedOutput,
+    layout: BoxLayout,
+    values: &'a [f32],
+    /// Of each box.
+    numbers: usize,
+    count: usize,
+}
+
+impl Rows<'_> {
+    /// Whether one object may have several boxes.
+    pub(super) fn needs_nms(&self) -> bool {
+        self.layout.kind != BoxNumbers::Finished
+    }
+
+    /// The numbers behind a box's scores.
+    pub(super) fn further(&self, row: usize) -> impl Iterator<Item = f32> {
+        (self.numbers - self.expected.further..self.numbers).map(move |number| self.at(number, row))
+    }
+
+    /// # Errors
+    /// A value is implausible.
+    pub(super) fn boxes(&self, filter: ScoreFilter) -> Result<Vec<DetectedBox>, String> {
+        let ExpectedOutput { form, labels, further, is_rotated, .. } = self.expected;
+        let kind = self.layout.kind;
+        let has_corners = kind == BoxNumbers::Finished && form != BoxForm::RtDetr && !is_rotated;
+        let scores = kind.before_scores()..self.numbers - further;
         let mut found = Vec::new();
-        for of in 0..count {
+        for row in 0..self.count {
+            let at = |number| self.at(number, row);
             let (index, score) = match kind {
-                BoxNumbers::Scores => best(scores.clone().map(|number| at(number, of)))?,
-                BoxNumbers::Objectness => best(scores.clone().map(|number| at(4, of) * at(number, of)))?,
+                BoxNumbers::Scores => best(scores.clone().map(at))?,
+                BoxNumbers::Objectness => best(scores.clone().map(|number| at(4) * at(number)))?,
                 // Rows behind the last box are filled with zeros.
-                BoxNumbers::Finished if at(4, of) == 0.0 => continue,
-                BoxNumbers::Finished => (label_index(at(5, of), self.labels)?, at(4, of)),
+                BoxNumbers::Finished if at(4) == 0.0 => continue,
+                BoxNumbers::Finished => (label_index(at(5), labels)?, at(4)),
             };
-            if score < threshold {
+            if !filter.keeps(score)? {
                 continue;
             }
-            let [x, y, w, h] = [0, 1, 2, 3].map(|number| at(number, of));
-            let corners = match kind {
-                BoxNumbers::Scores | BoxNumbers::Objectness => {
-                    [x - w / 2.0, y - h / 2.0, x + w / 2.0, y + h / 2.0]
-                }
-                BoxNumbers::Finished => [x, y, w, h],
-            };
-            found.push(checked(index, score, corners)?);
+            if !self.further(row).all(f32::is_finite) {
+                return Err("it holds a mask, keypoint or angle that is not a number".to_owned());
+            }
+            let sides = [0, 1, 2, 3].map(at);
+            found.push(DetectedBox::new(
+                row,
+                index,
+                score,
+                if has_corners { sides } else { from_centre(sides) },
+            )?);
         }
-        Ok((found, kind))
+        Ok(found)
+    }
+
+    fn at(&self, number: usize, row: usize) -> f32 {
+        self.values
+            [if self.layout.by_number { number * self.count + row } else { row * self.numbers + number }]
+    }
+
+    /// With a box for each cell, centres in pixels spread over the whole input. Offsets from the cells stay near 0.
+    fn is_undecoded(&self) -> bool {
+        let has_cells = self.expected.usual_count(BoxNumbers::Scores) == Some(self.count as u64);
+        if !has_cells || self.layout.by_number || !self.needs_nms() || self.expected.is_relative {
+            return false;
+        }
+        let farthest = (0..self.count).map(|row| self.at(0, row).abs()).fold(0.0, f32::max);
+        0.0 < farthest && farthest < self.expected.input[0] as f32 / 4.0
     }
 }
 
 const UNDERSTOOD: &str =
-    "[1, 4 + labels, n], [1, n, 5 + labels] and [1, n, 6] are understood (docs/guides/images.md, `boxes`)";
+    "[1, 4 + labels, n], [1, n, 5 + labels] and [1, n, 6] are understood (docs/guides/detection.md)";
+
+const FLAT: &str = "its shape is [n, 7], the flat format of YOLO-NAS and YOLOv7, which is not supported: export the \
+                    model with separate outputs for boxes and scores, and set boxes = \"xyxy\"";
+
+const YOLOX: &str = "its centres are not pixels. YOLOX's offsets from a grid are not supported: export it with \
+                     --decode_in_inference. For shares of the input, set coordinates = \"relative\"";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const ANY: ExpectedOutput =
-        ExpectedOutput { form: BoxForm::Yolo, labels: 2, further: 0, input: (640, 640) };
+    const ANY: ExpectedOutput = ExpectedOutput {
+        form: BoxForm::Yolo,
+        labels: 2,
+        further: 0,
+        is_rotated: false,
+        is_relative: false,
+        input: [640, 640],
+    };
 
     fn kind(expected: ExpectedOutput, dims: &[i64]) -> Option<BoxNumbers> {
         expected
@@ -253,10 +315,20 @@ mod tests {
     }
 
     #[test]
+    fn yolox_and_yolo_nas_are_rejected_by_name() {
+        assert!(ANY.reading(&[-1, 7]).unwrap_err().contains("YOLO-NAS"));
+        // 16, 4 and 1 cells.
+        let small = ExpectedOutput { input: [32, 32], ..ANY };
+        let output = |x| Output::of(&[1, 21, 7], &[x, 0.4, 1.2, 0.7, 0.9, 0.8, 0.1].repeat(21));
+        assert!(small.rows(&output(0.6)).unwrap_err().contains("YOLOX"));
+        assert!(small.rows(&output(28.0)).is_ok());
+    }
+
+    #[test]
     fn each_kind_gives_the_same_box() {
-        let scratch = DetectedBox { index: 1, score: 0.5, corners: [8.0, 9.0, 12.0, 11.0] };
+        let scratch = DetectedBox { index: 1, score: 0.5, corners: [8.0, 9.0, 12.0, 11.0], row: 0 };
         let found = |form, dims: &[u64], values: &[f32]| {
-            ExpectedOutput { form, ..ANY }.found(Numbers { values, dims }, 0.3).map(|(found, _)| found)
+            ExpectedOutput { form, ..ANY }.rows(&Output::of(dims, values))?.boxes(ScoreFilter::of(0.3))
         };
         let expected = Ok(vec![scratch]);
         let rows = [10.0, 10.0, 4.0, 2.0, 0.1, 0.5, 1.0, 1.0, 1.0, 1.0, 0.1, 0.2];
@@ -267,6 +339,7 @@ mod tests {
         assert_eq!(found(BoxForm::Yolo, &[1, 2, 7], &objectness), expected, "a score is the product of both");
         let finished = [8.0, 9.0, 12.0, 11.0, 0.5, 1.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0];
         assert_eq!(found(BoxForm::End2End, &[1, 2, 6], &finished), expected);
+        assert_eq!(found(BoxForm::RtDetr, &[1, 1, 6], &[10.0, 10.0, 4.0, 2.0, 0.5, 1.0]), expected);
 
         assert_eq!(found(BoxForm::Yolo, &[1, 6, 0], &[]), Ok(vec![]));
         assert_eq!(found(BoxForm::Yolo, &[1, 0, 6], &[]), Ok(vec![]));

@@ -1,0 +1,233 @@
+//! A score for each label. Pure.
+
+use lineside_node_repository::settings::SettingError;
+use lineside_wire::TensorSpec;
+use serde::Serialize;
+
+use super::{
+    Options, Output,
+    response::{Label, to_json},
+    settings::Predict,
+    verdict::{Judge, is_probability},
+};
+use crate::scores::{Activation, best_first, top};
+
+/// The sigmoid's score from which a label applies, unless `min_score` is set.
+const SIGMOID_SCORE_MIN: f32 = 0.5;
+
+#[derive(Debug)]
+pub(super) struct Classifier {
+    /// `None` where neither the settings nor the files name one.
+    activation: Option<Activation>,
+    top_k: u32,
+    threshold: Option<f32>,
+    judge: Option<Judge>,
+}
+
+#[derive(Serialize)]
+struct Response<'a> {
+    labels: Vec<Label<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verdict: Option<&'a str>,
+}
+
+impl Classifier {
+    /// # Errors
+    /// The output is no list of scores, or does not fit the labels, the activation or the verdict.
+    pub(super) fn new(
+        settings: &Predict,
+        output: &TensorSpec,
+        labels: &[String],
+    ) -> Result<Self, SettingError> {
+        let by_flag =
+            settings.softmax.map(|softmax| if softmax { Activation::Softmax } else { Activation::None });
+        let activation = settings.activation.or(by_flag);
+        let is_sigmoid = activation == Some(Activation::Sigmoid);
+        if !is_sigmoid && settings.verdict.as_ref().is_some_and(|verdict| verdict.ok.is_empty()) {
+            return Err(SettingError::new(
+                "predict.verdict.ok",
+                "names no label, so that no part would pass",
+            ));
+        }
+        let score_min = if is_sigmoid { SIGMOID_SCORE_MIN } else { f32::NEG_INFINITY };
+        let judge =
+            settings.verdict.as_ref().map(|verdict| Judge::new(verdict, labels, score_min)).transpose()?;
+        let classifier = Self { activation, top_k: settings.top_k, threshold: settings.threshold, judge };
+
+        let TensorSpec { name, shape, .. } = output;
+        if shape.iter().filter(|dim| **dim > 1).count() > 1 {
+            return Err(SettingError::new("predict.output", format!("{name:?} {}", not_scores(shape))));
+        }
+        let inner = &shape[usize::from(shape.len() > 1)..];
+        if inner.is_empty() || inner.iter().any(|dim| *dim < 0) {
+            return Ok(classifier);
+        }
+        let count = shape.iter().copied().fold(1, i64::max) as usize;
+        if !labels.is_empty() && labels.len() != count {
+            let key = if settings.labels_file.is_some() { "predict.labels_file" } else { "predict.labels" };
+            let reason =
+                format!("there are {} labels, but the output {name:?} has {count} scores", labels.len());
+            return Err(SettingError::new(key, reason));
+        }
+        let key = if settings.softmax == Some(true) { "predict.softmax" } else { "predict.activation" };
+        classifier.check_count(count).map_err(|reason| SettingError::new(key, reason))?;
+        Ok(classifier)
+    }
+
+    /// Rejects settings under which a single score could never fail a part.
+    fn check_count(&self, count: usize) -> Result<(), String> {
+        let has_no_limit = self.judge.as_ref().is_some_and(|judge| judge.score_min == f32::NEG_INFINITY);
+        let reason = match count {
+            0 => "the model gives no scores",
+            1 if self.activation == Some(Activation::Softmax) => {
+                "the model gives one score, whose softmax is always 1: set activation = \"sigmoid\" instead"
+            }
+            1 if has_no_limit => {
+                "the model gives one score, so its label always wins and every part would pass: set \
+                 activation = \"sigmoid\", or min_score in [predict.verdict]"
+            }
+            _ => return Ok(()),
+        };
+        Err(reason.to_owned())
+    }
+
+    /// A warning where a limit looks like a probability, and this output shows that it is compared with logits.
+    pub(super) fn logits_warning(&self, output: &Output) -> Option<String> {
+        let mut limits = self.threshold.into_iter().chain(self.judge.as_ref().map(|judge| judge.score_min));
+        let limit =
+            limits.find(|limit| 0.0 < *limit && *limit < 1.0).filter(|_| self.activation.is_none())?;
+        let score = output.values.iter().find(|score| !is_probability(**score))?;
+        Some(format!(
+            "the limit {limit} is compared with raw scores such as {score}: set activation in [predict] to \
+             \"softmax\" or \"sigmoid\", or to \"none\" if that is intended"
+        ))
+    }
+
+    /// # Errors
+    /// The output is implausible.
+    pub(super) fn decode(
+        &self,
+        output: &Output,
+        labels: &[String],
+        options: Options,
+    ) -> Result<Vec<u8>, String> {
+        if output.dims.iter().filter(|dim| **dim > 1).count() > 1 {
+            return Err(format!("its output {}", not_scores(&output.dims)));
+        }
+        let mut scores = output.values.clone();
+        if !labels.is_empty() && labels.len() != scores.len() {
+            return Err(format!("it gave {} scores for {} labels", scores.len(), labels.len()));
+        }
+        self.check_count(scores.len())?;
+        self.activation.unwrap_or(Activation::None).apply(&mut scores);
+        if let Some(at) = scores.iter().position(|score| !score.is_finite()) {
+            return Err(format!("its score {at} is {}, which is not a number", scores[at]));
+        }
+        let count = options.top_k.unwrap_or(self.top_k).max(1) as usize;
+        let best = top(&scores, count, |a, b| best_first(f64::from(*a), f64::from(*b)));
+        let verdict = self.judge.as_ref().map(|judge| {
+            judge.word(match self.activation {
+                Some(Activation::Sigmoid) => judge.passes_multi_label(&scores),
+                _ => judge.confirms(best[0], scores[best[0]]),
+            })
+        });
+        let threshold = options.threshold.or(self.threshold).unwrap_or(f32::NEG_INFINITY);
+        let listed = best.into_iter().filter(|index| threshold <= scores[*index]);
+        let labels = listed.map(|index| Label::new(labels, index, scores[index])).collect();
+        Ok(to_json(&Response { labels, verdict }))
+    }
+}
+
+fn not_scores(shape: &[impl std::fmt::Debug]) -> String {
+    format!(
+        "has the shape {shape:?}, which is not one score per label: set `boxes` for a detector, or `embedding` for \
+         a feature map; semantic segmentation is not supported"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::Datatype;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::predict::response::parsed;
+
+    fn labels(count: usize) -> Vec<String> {
+        ["good", "scratch", "dent"].into_iter().take(count).map(str::to_owned).collect()
+    }
+
+    fn classifier(settings: &str, shape: &[i64], labels: &[String]) -> Result<Classifier, SettingError> {
+        let spec = TensorSpec { name: "y".to_owned(), datatype: Datatype::Fp32, shape: shape.to_vec() };
+        Classifier::new(&toml::from_str(settings).unwrap(), &spec, labels)
+    }
+
+    fn response(settings: &str, scores: &[f32], options: Options) -> Value {
+        let labels = labels(scores.len());
+        let output = Output::of(&[1, scores.len() as u64], scores);
+        parsed(classifier(settings, &[1, -1], &labels).unwrap().decode(&output, &labels, options))
+    }
+
+    fn verdict(settings: &str, scores: &[f32]) -> Value {
+        // A request that lists nothing does not change it.
+        response(settings, scores, Options { threshold: Some(99.0), ..Options::default() })["verdict"].clone()
+    }
+
+    #[test]
+    fn labels_come_best_first() {
+        let response = response("top_k = 2", &[0.75, 0.0625, 0.1875], Options::default());
+        let labels = json!([
+            {"label": "good", "index": 0, "score": 0.75},
+            {"label": "dent", "index": 2, "score": 0.1875},
+        ]);
+        assert_eq!(response, json!({"labels": labels}));
+    }
+
+    #[test]
+    fn top_label_decides_even_with_raw_logits() {
+        let settings = "verdict = { ok = ['good'], min_score = 3.0 }";
+        assert_eq!(verdict(settings, &[4.0, -2.0, 3.5]), "OK");
+        assert_eq!(verdict(settings, &[2.0, -2.0, 0.0]), "NOK");
+        assert_eq!(verdict(settings, &[4.0, 5.0, 0.0]), "NOK");
+    }
+
+    #[test]
+    fn any_defect_fails_a_multi_label_part() {
+        let settings = "activation = 'sigmoid'\nverdict.ok = ['good']";
+        assert_eq!(verdict(settings, &[4.0, -2.0, -1.0]), "OK");
+        assert_eq!(verdict(settings, &[4.0, -2.0, 1.0]), "NOK");
+        assert_eq!(verdict(settings, &[-6.0]), "NOK", "nothing says that it is good");
+        assert_eq!(verdict("activation = 'sigmoid'\nverdict.ok = []", &[-1.0, -2.0]), "OK");
+    }
+
+    #[test]
+    fn settings_that_pass_every_part_are_rejected() {
+        let error = |settings| classifier(settings, &[-1, 1], &labels(1)).unwrap_err();
+        assert_eq!(error("softmax = true").key, "predict.softmax");
+        assert!(error("verdict.ok = ['good']").reason.contains("every part would pass"));
+        let open = classifier("softmax = true", &[-1, -1], &[]).unwrap();
+        assert!(open.decode(&Output::of(&[1, 1], &[-6.0]), &[], Options::default()).is_err());
+    }
+
+    #[test]
+    fn feature_maps_and_nan_are_not_scores() {
+        assert!(classifier("", &[1, 21, 64, 64], &[]).unwrap_err().reason.contains("semantic segmentation"));
+        let open = classifier("", &[-1, -1, -1], &[]).unwrap();
+        for output in [
+            Output::of(&[1, 2, 2], &[0.1; 4]),
+            Output::of(&[1, 2], &[0.1, f32::NAN]),
+            Output::of(&[1, 0], &[]),
+        ] {
+            assert!(open.decode(&output, &[], Options::default()).is_err(), "{output:?}");
+        }
+    }
+
+    #[test]
+    fn probability_limit_on_logits_gets_a_warning() {
+        let warning = |settings| {
+            classifier(settings, &[1, 2], &[]).unwrap().logits_warning(&Output::of(&[1, 2], &[7.0, 0.0]))
+        };
+        assert!(warning("threshold = 0.8").is_some());
+        assert_eq!(warning("threshold = 0.8\nactivation = 'none'"), None);
+    }
+}

@@ -1,0 +1,163 @@
+//! Gives every key of `[predict]` its effective value: from `model.toml`, else the model's files, else the default.
+
+use lineside_node_repository::settings::SettingError;
+use lineside_wire::Datatype;
+
+use super::{
+    anomaly, detection,
+    input::Input,
+    settings::{BoxForm, Coordinates, Predict, Resize},
+    sources::{self, GRAPH, Source},
+    validate::validate,
+};
+use crate::{fitting::ModelContext, origins::Origins, scores::Activation};
+
+/// Moves the named keys of a [`Source`] into the settings, where those have none.
+macro_rules! fill {
+    ($settings:ident, $source:ident, $origins:ident: $($key:ident),+) => {{
+        $($origins.fill(
+            concat!("predict.", stringify!($key)),
+            &mut $settings.$key,
+            $source.settings.$key.take(),
+            $source.origin,
+        );)+
+    }};
+}
+
+/// # Errors
+/// A file asks for something that is not supported, or the keys do not fit each other or the model's input.
+pub(super) fn complete(
+    settings: &mut Predict,
+    model: ModelContext<'_>,
+    origins: &mut Origins,
+) -> Result<(), SettingError> {
+    for mut source in sources::read(settings, model)? {
+        merge_geometry(settings, &mut source, origins);
+        fill!(settings, source, origins: filter, channels);
+        // A graph that takes bytes normalises them itself.
+        if model.signature.inputs.iter().all(|spec| spec.datatype != Datatype::Uint8) {
+            fill!(settings, source, origins: scale, mean, std);
+        }
+        if reads_outputs_alike(settings, &source.settings) {
+            merge_outputs(settings, &mut source, origins);
+        }
+        let uses_labels = !settings.is_anomaly() && settings.embedding.is_none();
+        if uses_labels && !settings.has_labels() && source.settings.has_labels() {
+            settings.labels = source.settings.labels;
+            origins.record("predict.labels", source.origin);
+        }
+    }
+    find_masks(settings, model, origins);
+    validate(settings)?;
+    input_defaults(settings, Input::new(settings, model)?, origins);
+    output_defaults(settings);
+    Ok(())
+}
+
+/// The details of resizing belong to a mode and a size, and are left out where the settings replace those.
+fn merge_geometry(settings: &mut Predict, source: &mut Source, origins: &mut Origins) {
+    let is_same_size = settings.size.is_none() || settings.size == source.settings.size;
+    let is_same_mode = match settings.resize {
+        Some(_) => settings.resize == source.settings.resize,
+        None => is_same_size || source.settings.resize != Some(Resize::Shortest),
+    };
+    if is_same_mode {
+        if is_same_size && settings.resize.is_none() && settings.resize_short.is_none() {
+            fill!(settings, source, origins: resize_to);
+        }
+        if is_same_size && settings.resize_to.is_none() {
+            fill!(settings, source, origins: resize_short);
+        }
+        fill!(settings, source, origins: resize, resize_long, stride, pad);
+    }
+    if settings.crops() {
+        fill!(settings, source, origins: crop_rounding);
+    }
+    if settings.resize != Some(Resize::Shortest) {
+        fill!(settings, source, origins: size);
+    }
+}
+
+/// Whether the settings leave the meaning of the outputs to the source, or agree with it.
+fn reads_outputs_alike(settings: &Predict, source: &Predict) -> bool {
+    match (settings.boxes, source.boxes) {
+        (Some(BoxForm::Yolo), Some(theirs)) => !theirs.has_separate_outputs(),
+        (Some(ours), Some(theirs)) => ours == theirs || (ours.is_yolo() && theirs.is_yolo()),
+        (Some(_), None) => false,
+        _ if settings.embedding.is_some() => source.embedding.is_some(),
+        _ if settings.anomaly.is_some() => settings.is_anomaly() == source.is_anomaly(),
+        // An `output` alone names a classifier's scores, or a YOLO's boxes.
+        _ => settings.output.is_none() || !(source.is_anomaly() || source.embedding.is_some()),
+    }
+}
+
+fn merge_outputs(settings: &mut Predict, source: &mut Source, origins: &mut Origins) {
+    let form = source.settings.boxes;
+    if form.is_some() || (settings.softmax.is_none() && settings.expects_probabilities()) {
+        fill!(settings, source, origins: activation);
+    }
+    // A threshold in the settings replaces an anomaly model's own decision.
+    if form.is_some() || settings.threshold.is_none() {
+        fill!(settings, source, origins: classes_output);
+    }
+    // "yolo" leaves the form to the export.
+    if settings.boxes == Some(BoxForm::Yolo) && form != settings.boxes {
+        settings.boxes = None;
+    }
+    fill!(settings, source, origins: boxes, anomaly, embedding, output, boxes_output, scores_output, heatmap_output);
+    fill!(settings, source, origins: threshold, coordinates, clip, max_boxes, keypoints, rotated);
+    if settings.boxes == form {
+        fill!(settings, source, origins: nms);
+    }
+}
+
+/// A YOLO's second output of four dimensions holds the prototypes of its masks.
+fn find_masks(settings: &mut Predict, model: ModelContext<'_>, origins: &mut Origins) {
+    if let [first, second] = &model.signature.outputs[..]
+        && settings.boxes.is_some_and(BoxForm::is_yolo)
+        && (first.shape.len() == 4) != (second.shape.len() == 4)
+    {
+        let (boxes, masks) = if second.shape.len() == 4 { (first, second) } else { (second, first) };
+        origins.fill("predict.output", &mut settings.output, Some(boxes.name.clone()), GRAPH);
+        origins.fill("predict.masks_output", &mut settings.masks_output, Some(masks.name.clone()), GRAPH);
+    }
+}
+
+fn input_defaults(settings: &mut Predict, input: Input, origins: &mut Origins) {
+    let Input { geometry, elements, .. } = input;
+    let has_size = geometry.resize != Resize::Shortest && !input.is_size_guessed;
+    origins.fill("predict.size", &mut settings.size, has_size.then_some(geometry.size), GRAPH);
+    settings.resize = Some(geometry.resize);
+    settings.crop_rounding = settings.crops().then_some(geometry.rounding);
+    settings.pad = (geometry.resize == Resize::Fit).then_some(input.pad);
+    settings.filter = Some(input.filter);
+    settings.layout = Some(elements.layout);
+    settings.channels = Some(elements.channels);
+    if elements.datatype != Datatype::Uint8 {
+        settings.scale = Some(elements.scale);
+        settings.mean = Some(elements.mean);
+        settings.std = Some(elements.std);
+    }
+}
+
+fn output_defaults(settings: &mut Predict) {
+    if settings.is_anomaly() {
+        settings.threshold.get_or_insert(anomaly::THRESHOLD);
+        settings.verdict.get_or_insert_default();
+    }
+    let Some(form) = settings.boxes else { return };
+    settings.threshold.get_or_insert(detection::THRESHOLD);
+    settings.max_boxes.get_or_insert(detection::BOXES);
+    settings.clip.get_or_insert(true);
+    let is_relative = matches!(form, BoxForm::Detr | BoxForm::RtDetr);
+    settings.coordinates.get_or_insert(if is_relative { Coordinates::Relative } else { Coordinates::Pixels });
+    if matches!(form, BoxForm::YoloV8 | BoxForm::YoloV5) {
+        settings.nms.get_or_insert(detection::IOU_MAX);
+    }
+    if form == BoxForm::Detr {
+        settings.activation.get_or_insert(Activation::Softmax);
+    }
+}
+
+#[cfg(test)]
+mod tests;

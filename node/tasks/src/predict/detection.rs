@@ -1,0 +1,270 @@
+//! From a detector's outputs to its response: read, check, judge, suppress, and map to the image. Pure.
+
+mod entry;
+
+use lineside_node_repository::settings::SettingError;
+use serde::Serialize;
+
+use self::entry::{Entry, Shape};
+use super::{
+    Options, Output,
+    boxes::{self, DetectedBox, ScoreFilter},
+    detr,
+    geometry::Placement,
+    masks::Prototypes,
+    response::{Label, to_json},
+    rotated,
+    settings::{BoxForm, Coordinates, Predict},
+    verdict::Judge,
+    yolo::{ExpectedOutput, Rows},
+};
+use crate::{fitting::ModelContext, scores::Activation};
+
+/// The defaults of `threshold`, `nms` and `max_boxes`.
+pub(super) const THRESHOLD: f32 = 0.25;
+pub(super) const IOU_MAX: f32 = 0.45;
+pub(super) const BOXES: u32 = 100;
+
+/// Most points of polygons and keypoints in a response: about 8 MB of JSON. Noisy masks have many.
+const POINTS_MAX: usize = 500_000;
+
+#[derive(Debug)]
+pub(super) struct Detector {
+    format: Format,
+    shape: Shape,
+    is_relative: bool,
+    clips: bool,
+    threshold: f32,
+    expects_probabilities: bool,
+    nms: Option<f32>,
+    max_boxes: u32,
+    judge: Option<Judge>,
+}
+
+/// What the outputs are.
+#[derive(Clone, Copy, Debug)]
+enum Format {
+    /// One output of boxes, then the prototypes of masks if there are any.
+    Yolo(ExpectedOutput),
+    /// Corners, scores, and the indices of labels if there are three.
+    Corners,
+    /// Boxes and logits.
+    Detr(Activation),
+}
+
+/// The boxes of one run, in pixels of the input, before suppression.
+struct Candidates<'a> {
+    boxes: Vec<DetectedBox>,
+    rows: Option<Rows<'a>>,
+    prototypes: Option<Prototypes<'a>>,
+}
+
+#[derive(Serialize)]
+struct Response<'a> {
+    boxes: Vec<Entry<'a>>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    truncated: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verdict: Option<&'a str>,
+}
+
+impl Detector {
+    /// Also returns the indices of the outputs that it reads.
+    ///
+    /// # Errors
+    /// The outputs do not fit the form or the labels.
+    pub(super) fn new(
+        form: BoxForm,
+        settings: &Predict,
+        model: ModelContext<'_>,
+        labels: &[String],
+        input: [u32; 2],
+    ) -> Result<(Self, Vec<usize>), SettingError> {
+        let shape = Shape::of(settings);
+        let is_relative = settings.coordinates == Some(Coordinates::Relative);
+        let (format, outputs) = if form.has_separate_outputs() {
+            separate_outputs(form, settings, model, labels.len())?
+        } else {
+            let is_rotated = shape == Shape::Rotated;
+            let further = shape.numbers();
+            single_output(
+                ExpectedOutput { form, labels: labels.len(), further, is_rotated, is_relative, input },
+                settings,
+                model,
+            )?
+        };
+        let threshold = settings.threshold.unwrap_or(THRESHOLD);
+        let detector = Self {
+            format,
+            shape,
+            is_relative,
+            clips: settings.clip != Some(false),
+            threshold,
+            expects_probabilities: settings.expects_probabilities(),
+            nms: settings.nms,
+            max_boxes: settings.max_boxes.unwrap_or(BOXES),
+            judge: settings
+                .verdict
+                .as_ref()
+                .map(|verdict| Judge::new(verdict, labels, threshold))
+                .transpose()?,
+        };
+        Ok((detector, outputs))
+    }
+
+    /// # Errors
+    /// The outputs are implausible.
+    pub(super) fn decode(
+        &self,
+        outputs: &[Output],
+        labels: &[String],
+        placement: &Placement,
+        options: Options,
+    ) -> Result<Vec<u8>, String> {
+        let listed_min = options.threshold.unwrap_or(self.threshold);
+        let judged_min = self.judge.as_ref().map_or(self.threshold, |judge| judge.score_min);
+        let mut found =
+            self.candidates(outputs, labels.len(), placement.input(), listed_min.min(judged_min))?;
+        if let Some(inverted) = found.boxes.iter().find(|one| judged_min <= one.score && one.is_inverted()) {
+            return Err(format!(
+                "it holds the inverted box {:?}: `boxes` names another detector's format (docs/guides/detection.md)",
+                inverted.corners
+            ));
+        }
+        // All boxes count: a list that ends after a hundred good ones would hide the defect behind them.
+        let verdict = self
+            .judge
+            .as_ref()
+            .map(|judge| judge.word(!found.boxes.iter().any(|one| judge.is_defect(one.index, one.score))));
+        // Where a model sees nothing, its boxes are arbitrary, and a request with a low threshold reaches those.
+        found.boxes.retain(|one| listed_min <= one.score && !one.is_inverted());
+
+        let mut count = options.top_k.unwrap_or(self.max_boxes) as usize;
+        if let Format::Detr(_) = self.format {
+            // Its makers keep as many pairs of query and label as there are queries.
+            count = count.min(outputs[0].values.len() / 4);
+        }
+        let (kept, mut truncated) = self.suppress(&found, count);
+        let mut boxes = Vec::with_capacity(kept.len());
+        let mut points = 0;
+        for one in kept {
+            let label = Label::new(labels, one.index, one.score);
+            let Some(entry) = Entry::new(self, &found, &one, label, placement) else { continue };
+            points += entry.points();
+            if POINTS_MAX < points {
+                truncated = true;
+                break;
+            }
+            boxes.push(entry);
+        }
+        Ok(to_json(&Response { boxes, truncated, verdict }))
+    }
+
+    fn candidates<'a>(
+        &self,
+        outputs: &'a [Output],
+        labels: usize,
+        input: [u32; 2],
+        threshold: f32,
+    ) -> Result<Candidates<'a>, String> {
+        let filter = ScoreFilter { threshold, expects_probabilities: self.expects_probabilities };
+        let (mut boxes, rows, prototypes) = match self.format {
+            Format::Corners => {
+                (boxes::corners(&outputs[0], &outputs[1], outputs.get(2), filter)?, None, None)
+            }
+            Format::Detr(activation) => {
+                (detr::boxes(&outputs[0], &outputs[1], activation, labels, filter)?, None, None)
+            }
+            Format::Yolo(expected) => {
+                let prototypes = outputs.get(1).map(Prototypes::new).transpose()?;
+                let further = prototypes.map_or(expected.further, |prototypes| prototypes.count);
+                let rows = ExpectedOutput { further, input, ..expected }.rows(&outputs[0])?;
+                (rows.boxes(filter)?, Some(rows), prototypes)
+            }
+        };
+        for one in &mut boxes {
+            one.corners = boxes::both_corners(one.corners, |corner| self.in_pixels(corner, input));
+        }
+        Ok(Candidates { boxes, rows, prototypes })
+    }
+
+    fn in_pixels(&self, [x, y]: [f32; 2], [width, height]: [u32; 2]) -> [f32; 2] {
+        if self.is_relative { [x * width as f32, y * height as f32] } else { [x, y] }
+    }
+
+    /// The best `count` boxes after suppression, and whether there are more.
+    fn suppress(&self, found: &Candidates<'_>, count: usize) -> (Vec<DetectedBox>, bool) {
+        let nms = self.nms.or(found.rows.filter(Rows::needs_nms).map(|_| IOU_MAX));
+        let (mut kept, is_partial) = match nms {
+            Some(iou_max) if self.shape == Shape::Rotated => (
+                rotated::suppress(&found.boxes, |one| found.angle(one), iou_max, count + 1),
+                rotated::CANDIDATES_MAX < found.boxes.len(),
+            ),
+            _ => (boxes::suppress(&found.boxes, nms, count + 1), false),
+        };
+        let truncated = is_partial || count < kept.len();
+        kept.truncate(count);
+        (kept, truncated)
+    }
+}
+
+impl Candidates<'_> {
+    /// The numbers behind a box's scores.
+    fn further(&self, one: &DetectedBox) -> Vec<f32> {
+        self.rows.iter().flat_map(|rows| rows.further(one.row)).collect()
+    }
+
+    fn angle(&self, one: &DetectedBox) -> f32 {
+        self.further(one).last().copied().unwrap_or_default()
+    }
+}
+
+fn single_output(
+    mut expected: ExpectedOutput,
+    settings: &Predict,
+    model: ModelContext<'_>,
+) -> Result<(Format, Vec<usize>), SettingError> {
+    let specs = &model.signature.outputs;
+    let mut outputs = vec![model.output(settings.output.as_deref(), "predict.output")?];
+    if let Some(name) = &settings.masks_output {
+        outputs.push(model.output(Some(name), "predict.masks_output")?);
+        match specs[outputs[1]].shape[..] {
+            [_, count @ (1..), _, _] => expected.further = count as usize,
+            // The first run tells.
+            _ => return Ok((Format::Yolo(expected), outputs)),
+        }
+    }
+    let spec = &specs[outputs[0]];
+    let wrong =
+        |reason| SettingError::new("predict.boxes", format!("of the output {:?}: {reason}", spec.name));
+    expected.reading(&spec.shape).map_err(wrong)?;
+    Ok((Format::Yolo(expected), outputs))
+}
+
+fn separate_outputs(
+    form: BoxForm,
+    settings: &Predict,
+    model: ModelContext<'_>,
+    labels: usize,
+) -> Result<(Format, Vec<usize>), SettingError> {
+    let required = |name: &Option<String>, key| match name {
+        Some(name) => model.output(Some(name), key),
+        None => Err(SettingError::new(key, "is missing: boxes = \"xyxy\" and \"detr\" need it")),
+    };
+    let mut outputs = vec![
+        required(&settings.boxes_output, "predict.boxes_output")?,
+        required(&settings.scores_output, "predict.scores_output")?,
+    ];
+    if settings.classes_output.is_some() {
+        outputs.push(required(&settings.classes_output, "predict.classes_output")?);
+    }
+    if form == BoxForm::Xyxy {
+        return Ok((Format::Corners, outputs));
+    }
+    let activation = settings.activation.unwrap_or(Activation::Softmax);
+    if let [.., logits @ (0..)] = model.signature.outputs[outputs[1]].shape[..] {
+        detr::label_count(logits as usize, activation, labels)
+            .map_err(|reason| SettingError::new("predict.labels", reason))?;
+    }
+    Ok((Format::Detr(activation), outputs))
+}

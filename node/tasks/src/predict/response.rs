@@ -1,0 +1,27 @@
+//! What the responses of all image tasks share.
+
+use serde::Serialize;
+
+/// A label with its score.
+#[derive(Debug, Serialize)]
+pub(super) struct Label<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    label: Option<&'a str>,
+    index: usize,
+    score: f32,
+}
+
+impl<'a> Label<'a> {
+    pub(super) fn new(labels: &'a [String], index: usize, score: f32) -> Self {
+        Self { label: labels.get(index).map(String::as_str), index, score }
+    }
+}
+
+pub(super) fn to_json(response: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(response).expect("plain values are JSON")
+}
+
+#[cfg(test)]
+pub(super) fn parsed(json: Result<Vec<u8>, String>) -> serde_json::Value {
+    serde_json::from_slice(&json.unwrap()).unwrap()
+}

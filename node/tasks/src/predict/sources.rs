@@ -1,0 +1,125 @@
+//! What a model's own files say about images, as values of `[predict]`: one module for each maker.
+
+mod preprocessor;
+mod signatures;
+mod timm;
+mod transformers;
+mod ultralytics;
+
+use lineside_node_repository::settings::SettingError;
+use lineside_wire::TensorSpec;
+use serde_json::{Map, Value};
+
+use super::settings::Predict;
+use crate::{
+    fitting::ModelContext,
+    model_config::{CONFIG_FILE, ModelConfig, read_json},
+};
+
+const PREPROCESSOR_FILE: &str = "preprocessor_config.json";
+
+/// The files that are read beside a model.
+pub(super) const FILES: [&str; 2] = [CONFIG_FILE, PREPROCESSOR_FILE];
+
+/// The origin of what the shapes of a model's tensors say.
+pub(super) const GRAPH: &str = "the graph";
+
+/// The key that errors in the files are reported for: it turns them off.
+const KEY: &str = "predict.use_config";
+
+const IMAGENET_MEAN: [f32; 3] = [0.485, 0.456, 0.406];
+const IMAGENET_STD: [f32; 3] = [0.229, 0.224, 0.225];
+
+/// The score from which the libraries of DETR and its descendants list a box.
+const DETR_THRESHOLD: f32 = 0.5;
+
+/// The values that one file supplies.
+pub(super) struct Source {
+    pub(super) origin: &'static str,
+    pub(super) settings: Predict,
+}
+
+/// Whether the files describe a model of images, supported or not.
+pub(super) fn describe_images(model: ModelContext<'_>) -> bool {
+    if of_graph(model).is_some() {
+        return true;
+    }
+    let config = ModelConfig::read(model.folder, KEY);
+    if has(&model.signature.inputs, "pixel_values") {
+        !matches!(config, Ok(None))
+    } else {
+        config.is_ok_and(|config| config.as_ref().and_then(timm::pretrained_cfg).is_some())
+    }
+}
+
+/// All sources of a model. `written` is the section as `model.toml` has it.
+///
+/// # Errors
+/// A file cannot be read, or asks for something that is not supported.
+pub(super) fn read(written: &Predict, model: ModelContext<'_>) -> Result<Vec<Source>, SettingError> {
+    match of_graph(model) {
+        // These makers' libraries read no other file.
+        Some(Ok(source)) => Ok(vec![source]),
+        Some(Err(reason)) if !names_outputs(written) => Err(SettingError::new("predict", reason)),
+        Some(Err(_)) | None if written.use_config => of_files(written, model).map_err(|error| {
+            let hint = "to ignore the files, set use_config = false and the preprocessing in [predict]";
+            SettingError::new(error.key, format!("{}; {hint}", error.reason))
+        }),
+        Some(Err(_)) | None => Ok(Vec::new()),
+    }
+}
+
+/// `None` for a graph of no known maker; an error for one whose task is not supported.
+fn of_graph(model: ModelContext<'_>) -> Option<Result<Source, String>> {
+    let exported = ultralytics::read(&model.graph.metadata, model.signature);
+    let exported =
+        exported.map(|read| read.map(|settings| Source { origin: "Ultralytics metadata", settings }));
+    exported.or_else(|| signatures::read(model.signature))
+}
+
+fn of_files(written: &Predict, model: ModelContext<'_>) -> Result<Vec<Source>, SettingError> {
+    let config = ModelConfig::read(model.folder, KEY)?.unwrap_or_default();
+    let in_file = |file: &'static str| move |reason| SettingError::new(KEY, format!("{file}: {reason}"));
+    let outputs = &model.signature.outputs;
+    let timm_cfg = timm::pretrained_cfg(&config);
+    let mut settings = match timm_cfg {
+        Some(cfg) => timm::read(cfg, &config, outputs),
+        None => transformers::read(&config, outputs)
+            .or_else(|reason| if names_outputs(written) { Ok(Predict::default()) } else { Err(reason) }),
+    }
+    .map_err(in_file(CONFIG_FILE))?;
+    if !written.has_labels() && !settings.has_labels() && settings.embedding.is_none() {
+        settings.labels = config.labels(KEY)?;
+    }
+    let mut sources = vec![Source { origin: CONFIG_FILE, settings }];
+    if timm_cfg.is_some() {
+        return Ok(sources);
+    }
+    match read_json::<Map<String, Value>>(model.folder, PREPROCESSOR_FILE, KEY)? {
+        Some(file) => {
+            let settings = preprocessor::read(file, config.model_type.as_deref());
+            sources.push(Source {
+                origin: PREPROCESSOR_FILE,
+                settings: settings.map_err(in_file(PREPROCESSOR_FILE))?,
+            });
+        }
+        None if !config.architecture().is_empty() && *written == Predict::default() => {
+            let reason = format!("there is no {PREPROCESSOR_FILE}: copy it from the model's repository");
+            return Err(SettingError::new(KEY, reason));
+        }
+        None => {}
+    }
+    Ok(sources)
+}
+
+/// Whether the settings say how to read the outputs, so that the task that the files name does not matter.
+fn names_outputs(written: &Predict) -> bool {
+    written.output.is_some()
+        || written.boxes.is_some()
+        || written.embedding.is_some()
+        || written.anomaly.is_some()
+}
+
+fn has(specs: &[TensorSpec], name: &str) -> bool {
+    specs.iter().any(|spec| spec.name == name)
+}

@@ -1,0 +1,80 @@
+//! Turns scores into a verdict. Pure.
+
+use lineside_node_repository::settings::{SettingError, nearest};
+
+use super::settings::Verdict;
+
+/// Longest word of a verdict, in bytes: it may become a header's value.
+const WORD_BYTES_MAX: usize = 32;
+
+/// How far a probability may lie outside 0 to 1: a step of an output that is quantised to 8 bits, twice.
+const PROBABILITY_TOLERANCE: f32 = 0.01;
+
+/// `[predict.verdict]`, checked against the labels.
+#[derive(Clone, Debug)]
+pub(super) struct Judge {
+    /// Whether each label passes.
+    is_ok: Vec<bool>,
+    pub(super) score_min: f32,
+    pass: String,
+    fail: String,
+}
+
+impl Judge {
+    /// `score_min` holds unless the section has a `min_score`.
+    ///
+    /// # Errors
+    /// The section names an unknown label, or a word is not valid.
+    pub(super) fn new(verdict: &Verdict, labels: &[String], score_min: f32) -> Result<Self, SettingError> {
+        if let Some(name) = verdict.ok.iter().find(|name| !labels.contains(name)) {
+            let known: Vec<&str> = labels.iter().map(String::as_str).collect();
+            let hint =
+                nearest(name, &known).map(|near| format!("; did you mean {near:?}?")).unwrap_or_default();
+            return Err(SettingError::new("predict.verdict.ok", format!("there is no label {name:?}{hint}")));
+        }
+        for (word, key) in [(&verdict.pass, "predict.verdict.pass"), (&verdict.fail, "predict.verdict.fail")]
+        {
+            if !(1..=WORD_BYTES_MAX).contains(&word.len())
+                || !word.bytes().all(|byte| byte.is_ascii_graphic())
+            {
+                let reason = format!("is not one word of 1 to {WORD_BYTES_MAX} letters without accents");
+                return Err(SettingError::new(key, reason));
+            }
+        }
+        if verdict.pass == verdict.fail {
+            return Err(SettingError::new("predict.verdict.fail", "is the same word as pass"));
+        }
+        Ok(Self {
+            is_ok: labels.iter().map(|label| verdict.ok.contains(label)).collect(),
+            score_min: verdict.min_score.unwrap_or(score_min),
+            pass: verdict.pass.clone(),
+            fail: verdict.fail.clone(),
+        })
+    }
+
+    pub(super) fn word(&self, passes: bool) -> &str {
+        if passes { &self.pass } else { &self.fail }
+    }
+
+    /// Whether a label of this score shows that the part is good.
+    pub(super) fn confirms(&self, index: usize, score: f32) -> bool {
+        self.score_min <= score && self.is_ok.get(index) == Some(&true)
+    }
+
+    /// Whether a label of this score is a defect.
+    pub(super) fn is_defect(&self, index: usize, score: f32) -> bool {
+        self.score_min <= score && self.is_ok.get(index) != Some(&true)
+    }
+
+    /// For independent labels: no defect, and one of the labels that pass, if there are any.
+    pub(super) fn passes_multi_label(&self, scores: &[f32]) -> bool {
+        let any = |test: fn(&Self, usize, f32) -> bool| {
+            scores.iter().enumerate().any(|(index, score)| test(self, index, *score))
+        };
+        !any(Self::is_defect) && (any(Self::confirms) || !self.is_ok.contains(&true))
+    }
+}
+
+pub(super) fn is_probability(score: f32) -> bool {
+    (-PROBABILITY_TOLERANCE..=1.0 + PROBABILITY_TOLERANCE).contains(&score)
+}
