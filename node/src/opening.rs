@@ -27,11 +27,11 @@ use lineside_node_repository::{
     load_check::{CHANGED, CheckedFiles, OpenAttempt},
     policy,
     scan::ScannedModel,
-    settings::{DeclaredTensors, Settings, Source},
+    settings::{Batching, BatchingMode, DeclaredTensors, Settings, Source},
 };
 use lineside_node_runtime::{
     backend::{Backend, Options, Session, forget_cached, guarded},
-    measure::{self, Decision},
+    measure::{self, Decision, Measurement},
     validation::{ValidationConfig, ValidationResult, ValidationTarget, validate},
 };
 use lineside_node_tasks::{Tasks, golden, schema};
@@ -151,7 +151,7 @@ impl ModelOpener {
             Some(tried) => tried,
             None => self.measured(&mut sessions, &settings),
         };
-        let decision = measure::decide(&tried.measured, &settings.batching)?;
+        let decision = batching(&tried.measured, &settings.batching, scanned)?;
         let rules = rules(&settings, &decision);
         let warnings = source.warnings().iter().cloned().chain(opened.warnings).collect();
         let memory_bytes = memory(&tried, scanned.bytes, count);
@@ -243,6 +243,15 @@ impl ModelOpener {
             Ok(Err(_)) | Err(_) => ValidationResult::default(),
         }
     }
+}
+
+fn batching(measured: &Measurement, batching: &Batching, scanned: &ScannedModel) -> Result<Decision, String> {
+    // The measurement's made-up inputs may not show it.
+    if scanned.is_dynamically_quantized && batching.mode == BatchingMode::Auto {
+        let reason = "it is dynamically quantised, so a row's result depends on its batch".to_owned();
+        return measure::decide(&Measurement { unfit: Some(reason), ..measured.clone() }, batching);
+    }
+    measure::decide(measured, batching)
 }
 
 fn rules(settings: &Settings, decision: &Decision) -> Rules {

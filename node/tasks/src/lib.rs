@@ -45,6 +45,7 @@ mod rerank;
 mod scores;
 mod table;
 mod text;
+mod verdict;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

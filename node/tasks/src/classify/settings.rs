@@ -10,7 +10,6 @@ use lineside_node_repository::{
 use lineside_wire::TensorSpec;
 use serde::Deserialize;
 
-use super::verdict::Verdict;
 use crate::{
     ModelContext,
     model_config::CONFIG_FILE,
@@ -22,6 +21,7 @@ use crate::{
         implied::{self, SEQUENCE_HEAD, TOKEN_HEAD},
         settings::{Keys, Side, TOKENIZER_FILE, TextSettings, keys},
     },
+    verdict::Verdict,
 };
 
 pub(super) const KEYS: Keys = keys!("classify");

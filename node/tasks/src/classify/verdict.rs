@@ -1,31 +1,14 @@
 //! Scores of labels as one word. Pure.
 
-use lineside_node_repository::settings::{SettingError, nearest};
-use serde::Deserialize;
+use lineside_node_repository::settings::SettingError;
 
-use crate::scores::{Activation, best_first, top};
-
-/// Longest word of a verdict, in bytes: it may become a header's value.
-const WORD_BYTES_MAX: usize = 32;
+use crate::{
+    scores::{Activation, best_first, top},
+    verdict::Verdict,
+};
 
 /// The score from which a label with a sigmoid applies.
 const APPLIES: f32 = 0.5;
-
-/// The section `[classify.verdict]`.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct Verdict {
-    pub(super) ok: Vec<String>,
-    pub(super) min_score: Option<f32>,
-    pub(super) pass: String,
-    pub(super) fail: String,
-}
-
-impl Default for Verdict {
-    fn default() -> Self {
-        Self { ok: Vec::new(), min_score: None, pass: "OK".to_owned(), fail: "NOK".to_owned() }
-    }
-}
 
 #[derive(Debug)]
 pub(super) struct Judge {
@@ -53,23 +36,8 @@ impl Judge {
         if ok.is_empty() && !is_multi_label {
             return Err(SettingError::new(OK, "names no label, so that no text would pass"));
         }
-        if let Some(name) = ok.iter().find(|name| !labels.contains(name)) {
-            let known: Vec<&str> = labels.iter().map(String::as_str).collect();
-            let hint =
-                nearest(name, &known).map(|near| format!("; did you mean {near:?}?")).unwrap_or_default();
-            return Err(SettingError::new(OK, format!("there is no label {name:?}{hint}")));
-        }
-        for (word, key) in [(&pass, "classify.verdict.pass"), (&fail, "classify.verdict.fail")] {
-            if !(1..=WORD_BYTES_MAX).contains(&word.len())
-                || !word.bytes().all(|byte| byte.is_ascii_graphic())
-            {
-                let reason = format!("is not one word of 1 to {WORD_BYTES_MAX} letters without accents");
-                return Err(SettingError::new(key, reason));
-            }
-        }
-        if pass == fail {
-            return Err(SettingError::new("classify.verdict.fail", "is the same word as pass"));
-        }
+        verdict.check_labels(labels, OK)?;
+        verdict.check_words("classify.verdict.pass", "classify.verdict.fail")?;
         let score_min = match min_score {
             Some(score) if score.is_finite() => score,
             Some(_) => return Err(SettingError::new(MIN_SCORE, "is not a finite number")),

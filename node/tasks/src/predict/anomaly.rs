@@ -138,7 +138,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::predict::{image::decode, response::parsed, settings::Verdict};
+    use crate::{
+        predict::{image::decode, response::parsed},
+        verdict::Verdict,
+    };
 
     fn decoded(score: f32, decision: f32, options: Options) -> Result<Vec<u8>, String> {
         let judge = Judge::new(&Verdict::default(), &[], THRESHOLD).unwrap();

@@ -2,7 +2,7 @@
 
 use lineside_node_repository::settings::effective::{Row, Section, float, floats, open, row, written};
 
-use crate::predict::settings::{Predict, Verdict};
+use crate::{predict::settings::Predict, verdict::Verdict};
 
 pub(super) fn sections(predict: Option<&Predict>) -> Vec<Section> {
     let verdict = predict.and_then(|predict| predict.verdict.as_ref());

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::scores::Activation;
+use crate::verdict::Verdict;
 
 /// The section `[predict]`. `rows.rs` documents each key and its default.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -244,25 +245,4 @@ pub(crate) enum Coordinates {
     Pixels,
     /// Shares of the input's width and height.
     Relative,
-}
-
-/// The section `[predict.verdict]`: the best label decides; with boxes, any box does.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(crate) struct Verdict {
-    /// The labels that mean `pass`. With boxes, none means that every box is a fault.
-    pub(crate) ok: Vec<String>,
-    /// Score that the best label needs for `pass`; with boxes, score from which a box counts. Default: 0, and with
-    /// boxes `threshold`.
-    pub(crate) min_score: Option<f32>,
-    /// The word for a good part.
-    pub(crate) pass: String,
-    /// The word for all others.
-    pub(crate) fail: String,
-}
-
-impl Default for Verdict {
-    fn default() -> Self {
-        Self { ok: Vec::new(), min_score: None, pass: "OK".to_owned(), fail: "NOK".to_owned() }
-    }
 }

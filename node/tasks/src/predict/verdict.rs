@@ -1,11 +1,8 @@
 //! Turns scores into a verdict. Pure.
 
-use lineside_node_repository::settings::{SettingError, nearest};
+use lineside_node_repository::settings::SettingError;
 
-use super::settings::Verdict;
-
-/// Longest word of a verdict, in bytes: it may become a header's value.
-const WORD_BYTES_MAX: usize = 32;
+use crate::verdict::Verdict;
 
 /// How far a probability may lie outside 0 to 1: a step of an output that is quantised to 8 bits, twice.
 const PROBABILITY_TOLERANCE: f32 = 0.01;
@@ -26,24 +23,8 @@ impl Judge {
     /// # Errors
     /// The section names an unknown label, or a word is not valid.
     pub(super) fn new(verdict: &Verdict, labels: &[String], score_min: f32) -> Result<Self, SettingError> {
-        if let Some(name) = verdict.ok.iter().find(|name| !labels.contains(name)) {
-            let known: Vec<&str> = labels.iter().map(String::as_str).collect();
-            let hint =
-                nearest(name, &known).map(|near| format!("; did you mean {near:?}?")).unwrap_or_default();
-            return Err(SettingError::new("predict.verdict.ok", format!("there is no label {name:?}{hint}")));
-        }
-        for (word, key) in [(&verdict.pass, "predict.verdict.pass"), (&verdict.fail, "predict.verdict.fail")]
-        {
-            if !(1..=WORD_BYTES_MAX).contains(&word.len())
-                || !word.bytes().all(|byte| byte.is_ascii_graphic())
-            {
-                let reason = format!("is not one word of 1 to {WORD_BYTES_MAX} letters without accents");
-                return Err(SettingError::new(key, reason));
-            }
-        }
-        if verdict.pass == verdict.fail {
-            return Err(SettingError::new("predict.verdict.fail", "is the same word as pass"));
-        }
+        verdict.check_labels(labels, "predict.verdict.ok")?;
+        verdict.check_words("predict.verdict.pass", "predict.verdict.fail")?;
         Ok(Self {
             is_ok: labels.iter().map(|label| verdict.ok.contains(label)).collect(),
             score_min: verdict.min_score.unwrap_or(score_min),

@@ -9,10 +9,7 @@ use super::{
     cell::quoted,
     settings::{Table, check_names},
 };
-use crate::{ModelContext, fitting::names, predict::settings::Verdict};
-
-/// Longest word of a verdict, in bytes: it may become a header's value.
-const WORD_BYTES_MAX: usize = 32;
+use crate::{ModelContext, fitting::names, verdict::Verdict};
 
 pub(super) const MIN_SCORE: &str = "table.verdict.min_score";
 
@@ -122,28 +119,18 @@ impl Outputs {
         if verdict.ok.is_empty() {
             return reject("table.verdict.ok", "names no label, so that no part would pass");
         }
-        let known: Vec<&str> = self.labels.iter().map(String::as_str).collect();
-        if let Some(name) = verdict.ok.iter().find(|name| !known.is_empty() && !self.labels.contains(name)) {
-            let hint =
-                nearest(name, &known).map(|near| format!("; did you mean {near:?}?")).unwrap_or_default();
-            return reject("table.verdict.ok", &format!("there is no label {}{hint}", quoted(name)));
+        // Without known classes, the model names them in its output.
+        if !self.labels.is_empty() {
+            verdict.check_labels(&self.labels, "table.verdict.ok")?;
         }
-        for (word, key) in [(&verdict.pass, "table.verdict.pass"), (&verdict.fail, "table.verdict.fail")] {
-            if !(1..=WORD_BYTES_MAX).contains(&word.len())
-                || !word.bytes().all(|byte| byte.is_ascii_graphic())
-            {
-                return reject(
-                    key,
-                    &format!("is not one word of 1 to {WORD_BYTES_MAX} letters without accents"),
-                );
-            }
-        }
+        verdict.check_words("table.verdict.pass", "table.verdict.fail")?;
         match verdict.min_score {
-            _ if verdict.pass == verdict.fail => reject("table.verdict.fail", "is the same word as pass"),
             Some(score) if !(0.0..=1.0).contains(&score) => {
                 reject(MIN_SCORE, "is not a probability of 0 to 1")
             }
-            Some(_) if self.numbers.is_none() || known.is_empty() => reject(MIN_SCORE, NO_PROBABILITIES),
+            Some(_) if self.numbers.is_none() || self.labels.is_empty() => {
+                reject(MIN_SCORE, NO_PROBABILITIES)
+            }
             _ => Ok(()),
         }
     }

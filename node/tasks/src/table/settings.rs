@@ -9,7 +9,7 @@ use lineside_node_repository::settings::{
 use serde::Deserialize;
 
 use super::{cell::quoted, number::Decimal};
-use crate::predict::settings::Verdict;
+use crate::verdict::Verdict;
 
 /// The section `[table]`. [`sections`] describes its keys.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
