@@ -2,13 +2,10 @@
 
 use std::collections::HashMap;
 
-use lineside_node_repository::settings::{SettingError, nearest};
+use lineside_node_repository::settings::SettingError;
 use lineside_wire::{Datatype, TensorSpec};
 
-use super::{
-    cell::quoted,
-    settings::{Table, check_names},
-};
+use super::settings::{Table, check_names};
 use crate::{ModelContext, fitting::names, verdict::Verdict};
 
 pub(super) const MIN_SCORE: &str = "table.verdict.min_score";
