@@ -8,7 +8,7 @@ use lineside_wire::{Datatype, Limits, Tensor, TensorSpec};
 use super::{
     geometry::{Geometry, INPUT_SIDE_MAX, Placement},
     pixels::{Elements, Image},
-    resample::resample,
+    resample::{interpolate, resample},
     settings::{Channels, CropRounding, Filter, Layout, Predict, Resize},
 };
 use crate::{
@@ -103,7 +103,11 @@ impl Input {
                     Layout::Nchw => [1, channels, height, width],
                     Layout::Nhwc => [1, height, width, channels],
                 };
-                let bytes = self.elements.of(&resample(image, &placement, self.filter, self.pad));
+                let bytes = if self.filter == Filter::Float && spec.datatype != Datatype::Uint8 {
+                    self.elements.of_floats(&interpolate(image, &placement, self.pad))
+                } else {
+                    self.elements.of(&resample(image, &placement, self.filter, self.pad))
+                };
                 (dims[usize::from(spec.shape.len() == 3)..].to_vec(), bytes)
             } else if spec.name == PIXEL_MASK {
                 // Some exports fix the mask's size. The model resizes it to its feature map.

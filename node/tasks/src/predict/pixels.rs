@@ -52,6 +52,33 @@ impl Elements {
         bytes
     }
 
+    /// The same for RGB pixels with fractions, and an input of FP32 or FP16.
+    pub(crate) fn of_floats(&self, pixels: &[[f32; 3]]) -> Vec<u8> {
+        let count = self.channels.count();
+        let mut bytes = Vec::with_capacity(pixels.len() * count * self.datatype.width().unwrap_or(1));
+        let mut push = |[red, green, blue]: [f32; 3], channel: usize| {
+            let value = match self.channels {
+                Channels::Rgb => [red, green, blue][channel],
+                Channels::Bgr => [blue, green, red][channel],
+                Channels::Gray => 0.299 * red + 0.587 * green + 0.114 * blue,
+            };
+            let element = (value * self.scale - self.mean[channel]) / self.std[channel];
+            match self.datatype {
+                Datatype::Fp16 => bytes.extend(f16::from_f32(element).to_le_bytes()),
+                _ => bytes.extend(element.to_le_bytes()),
+            }
+        };
+        match self.layout {
+            Layout::Nchw => {
+                (0..count).for_each(|channel| pixels.iter().for_each(|pixel| push(*pixel, channel)))
+            }
+            Layout::Nhwc => {
+                pixels.iter().for_each(|pixel| (0..count).for_each(|channel| push(*pixel, channel)))
+            }
+        }
+        bytes
+    }
+
     fn value(&self, image: &Image, pixel: usize, channel: usize) -> u8 {
         let at = pixel * image.channels;
         if image.channels == 1 {

@@ -21,7 +21,7 @@ const OPENCV_ONE: f32 = 2048.0;
 /// The input as an image: `pad` where the image does not reach.
 pub(super) fn resample(image: &Image, placement: &Placement, filter: Filter, pad: [u8; 3]) -> Image {
     let resized = match (filter, image.channels) {
-        (Filter::Linear, _) => opencv_linear(image, placement),
+        (Filter::Linear | Filter::Float, _) => opencv_linear(image, placement),
         (_, 1) => pillow::<1>(image, placement, filter),
         (_, _) => pillow::<3>(image, placement, filter),
     };
@@ -95,7 +95,7 @@ fn pillow_taps(axis: &Axis, filter: Filter) -> Vec<Taps> {
     let (radius, kernel): (f64, fn(f64) -> f64) = match filter {
         _ if step == 1.0 && axis.offset.fract() == 0.0 => return nearest_taps(axis),
         Filter::Nearest => return nearest_taps(axis),
-        Filter::Bilinear | Filter::Linear => (1.0, |distance| (1.0 - distance).max(0.0)),
+        Filter::Bilinear | Filter::Linear | Filter::Float => (1.0, |distance| (1.0 - distance).max(0.0)),
         Filter::Bicubic => (2.0, bicubic),
         Filter::Lanczos => (3.0, lanczos),
     };
@@ -161,15 +161,42 @@ fn opencv_linear(image: &Image, placement: &Placement) -> Vec<u8> {
     bytes
 }
 
-/// Both neighbours of each new pixel, with their weights.
+/// Both neighbours of each new pixel, with their weights in fixed point.
 fn opencv_taps(axis: &Axis) -> Vec<[(usize, i32); 2]> {
+    let fixed = |(pixel, weight): (usize, f32)| (pixel, (weight * OPENCV_ONE).round_ties_even() as i32);
+    linear_taps(axis).into_iter().map(|taps| taps.map(fixed)).collect()
+}
+
+/// The input's pixels in red, green and blue, row by row, for [`Filter::Float`]: `pad` where the image does not reach.
+pub(super) fn interpolate(image: &Image, placement: &Placement, pad: [u8; 3]) -> Vec<[f32; 3]> {
+    let [width, height] = placement.input().map(|side| side as usize);
+    let value = |row: usize, column: usize, channel: usize| {
+        let pixel = row * image.width as usize + column;
+        f32::from(image.bytes[pixel * image.channels + channel % image.channels])
+    };
+    let columns = linear_taps(&placement.x);
+    let mut pixels = vec![pad.map(f32::from); width * height];
+    for (y, rows) in placement.y.covered().zip(linear_taps(&placement.y)) {
+        for (x, columns) in placement.x.covered().zip(&columns) {
+            pixels[y as usize * width + x as usize] = std::array::from_fn(|channel| {
+                let across = |row| {
+                    columns.iter().map(|(column, weight)| weight * value(row, *column, channel)).sum::<f32>()
+                };
+                rows.iter().map(|(row, weight)| weight * across(*row)).sum()
+            });
+        }
+    }
+    pixels
+}
+
+/// Both neighbours of each new pixel, with their weights.
+fn linear_taps(axis: &Axis) -> Vec<[(usize, f32); 2]> {
     let taps = |at: u32| {
         let position = ((f64::from(at) - axis.offset + 0.5) * axis.step() - 0.5) as f32;
         let before = position.floor();
         let share = position - before;
-        [(before, 1.0 - share), (before + 1.0, share)].map(|(pixel, weight)| {
-            ((pixel as usize).min(axis.image as usize - 1), (weight * OPENCV_ONE).round_ties_even() as i32)
-        })
+        [(before, 1.0 - share), (before + 1.0, share)]
+            .map(|(pixel, weight)| ((pixel as usize).min(axis.image as usize - 1), weight))
     };
     axis.covered().map(taps).collect()
 }
@@ -301,5 +328,13 @@ mod tests {
             prop_assert_eq!([placed.width, placed.height], placement.input());
             prop_assert_eq!(placed.bytes, vec![value; (placed.width * placed.height) as usize * placed.channels]);
         }
+    }
+
+    /// `torch.nn.functional.interpolate(tensor([[[[0., 10., 255.]]]]), (1, 4), mode="bilinear")`.
+    #[test]
+    fn float_filter_keeps_fractions() {
+        let image = Image { width: 3, height: 1, channels: 1, bytes: vec![0, 10, 255] };
+        let pixels = interpolate(&image, &Geometry::of(Resize::Stretch, [4, 1]).place([3, 1]), [0; 3]);
+        assert_eq!(pixels, [0.0, 6.25, 101.875, 255.0].map(|value| [value; 3]));
     }
 }

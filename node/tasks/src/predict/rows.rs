@@ -139,7 +139,7 @@ fn pixels(predict: &Predict) -> Vec<Row> {
             written(predict.filter),
             "\"bilinear\"; \"linear\" for boxes",
             "\"bicubic\"",
-            "Pillow's `\"nearest\"`, `\"bilinear\"`, `\"bicubic\"`, `\"lanczos\"`, or OpenCV's `\"linear\"`.",
+            "Pillow's `\"nearest\"`, `\"bilinear\"`, `\"bicubic\"`, `\"lanczos\"`, OpenCV's `\"linear\"`, or that without rounding: `\"float\"`.",
         ),
         open(
             "layout",

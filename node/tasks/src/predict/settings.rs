@@ -147,7 +147,8 @@ pub(crate) enum CropRounding {
     None,
 }
 
-/// How pixels in between are found. When an image is made smaller, all of its pixels count, but for [`Filter::Linear`].
+/// How pixels in between are found. When an image is made smaller, all of its pixels count, but for [`Filter::Linear`]
+/// and [`Filter::Float`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Filter {
@@ -157,6 +158,8 @@ pub(crate) enum Filter {
     Bilinear,
     /// Straight lines between the two nearest, however much smaller the image becomes: what OpenCV calls linear.
     Linear,
+    /// Like `Linear`, without rounding to 8 bits: PyTorch's bilinear filter on floats, without antialiasing.
+    Float,
     /// Curves through four neighbours.
     Bicubic,
     /// A windowed sinc over six neighbours.

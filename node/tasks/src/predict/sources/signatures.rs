@@ -77,7 +77,7 @@ fn rt_detr() -> Predict {
 
 fn rf_detr() -> Predict {
     Predict {
-        filter: Some(Filter::Linear),
+        filter: Some(Filter::Float),
         mean: Some(IMAGENET_MEAN.to_vec()),
         std: Some(IMAGENET_STD.to_vec()),
         boxes: Some(BoxForm::Detr),
