@@ -99,9 +99,8 @@ def stable_cases(detect, threshold, images, count=3):
     return [{"image": image, "expected": {"boxes": detect(image, threshold)}} for image in chosen]
 
 
-def as_boxes(corners, scores, indexes, image, names=None):
-    """A response's boxes end at the image's edges."""
-    corners = numpy.clip(numpy.asarray(corners), 0, image.size * 2)
+def as_boxes(corners, scores, indexes, names=None):
+    corners = numpy.asarray(corners)
     return [
         ({"label": names[int(index)]} if names else {}) | {"index": int(index), "score": float(score), "box": box.tolist()}
         for box, score, index in zip(corners, scores, indexes, strict=True)

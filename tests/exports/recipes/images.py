@@ -81,7 +81,7 @@ def detector(source, folder):
     def detect(image, threshold):
         outputs = model(**processor(image, return_tensors="pt"))
         [found] = processor.post_process_object_detection(outputs, threshold, [image.size[::-1]])
-        return as_boxes(found["boxes"], found["scores"], found["labels"], image, model.config.id2label)
+        return as_boxes(found["boxes"], found["scores"], found["labels"], model.config.id2label)
 
     return detect
 

@@ -27,7 +27,7 @@ def rf_detr(folder):
 
     def detect(image, threshold):
         found = model.predict(image, threshold=threshold)
-        return as_boxes(found.xyxy, found.confidence, found.class_id, image)
+        return as_boxes(found.xyxy, found.confidence, found.class_id)
 
     cases = stable_cases(detect, THRESHOLD, candidates())
     model.export(output_dir=str(folder), verbose=False)

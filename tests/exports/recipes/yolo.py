@@ -59,11 +59,13 @@ def outlines(mask, image):
     return [ops.scale_coords(mask.shape, part, image.size[::-1]).tolist() for part in parts]
 
 
-def detector(model):
+def detector(model, model_side=SIDE):
+    """Without `imgsz`, Ultralytics runs a dynamic export at 640 pixels, whatever it was trained and exported for."""
+
     def detect(image, threshold):
-        [result] = model.predict(image, conf=threshold)
+        [result] = model.predict(image, conf=threshold, imgsz=model_side)
         found = result.boxes if result.obb is None else result.obb
-        boxes = as_boxes(found.xyxy, found.conf, found.cls, image, result.names)
+        boxes = as_boxes(found.xyxy, found.conf, found.cls, result.names)
         for index, box in enumerate(boxes):
             if result.masks is not None:
                 box["polygons"] = outlines(result.masks.data[index], image)
@@ -87,6 +89,10 @@ def yolo(architecture, folder, **options):
         if head.reg_max > 1:
             # Boxes of a few cells, which overlap enough for NMS to matter.
             branch[-1].bias.copy_(-0.3 * torch.arange(head.reg_max).repeat(4))
+        else:
+            # These are the distances themselves. Training makes them positive, and inverted boxes are rejected.
+            branch[-1].weight.mul_(0.02)
+            branch[-1].bias.fill_(2)
     if hasattr(head, "cv4"):
         # Mask coefficients, keypoints or angles that vary.
         calibrate_scores([branch[-1] for branch in head.cv4], runner(model), 0.5, 0.5)
@@ -173,7 +179,7 @@ def fixed(folder, task, columns, prototypes=None, **metadata):
     metadata |= {"author": "Ultralytics", "description": "Fixed tensors in the format of Ultralytics, which did not make it"}
     helper.set_model_props(model, {key: str(value) for key, value in metadata.items()})
     onnx.save(model, folder / "model.onnx")
-    detect = detector(ultralytics.YOLO(str(folder / "model.onnx"), task=task))
+    detect = detector(ultralytics.YOLO(str(folder / "model.onnx"), task=task), FIXED_SIDE)
     return [{"image": image, "expected": {"boxes": detect(image, THRESHOLD)}} for image in small_photos()]
 
 
