@@ -91,7 +91,7 @@ def yolo(architecture, folder, **options):
             branch[-1].bias.copy_(-0.3 * torch.arange(head.reg_max).repeat(4))
         else:
             # These are the distances themselves. Training makes them positive, and inverted boxes are rejected.
-            branch[-1].weight.mul_(0.02)
+            branch[-1].weight.mul_(0.002)
             branch[-1].bias.fill_(2)
     if hasattr(head, "cv4"):
         # Mask coefficients, keypoints or angles that vary.
