@@ -31,6 +31,7 @@ pub(super) fn complete(
     model: ModelContext<'_>,
     origins: &mut Origins,
 ) -> Result<(), SettingError> {
+    let (mean, std) = (settings.mean.clone(), settings.std.clone());
     for mut source in sources::read(settings, model)? {
         merge_geometry(settings, &mut source, origins);
         fill!(settings, source, origins: filter, channels);
@@ -50,6 +51,9 @@ pub(super) fn complete(
     find_masks(settings, model, origins);
     validate(settings)?;
     input_defaults(settings, Input::new(settings, model)?, origins);
+    // One written number is not repeated for each channel: the identity of the settings holds it as it is.
+    settings.mean = mean.or(settings.mean.take());
+    settings.std = std.or(settings.std.take());
     output_defaults(settings);
     Ok(())
 }

@@ -124,10 +124,7 @@ fn downloaded_resnet_gets_its_makers_settings() {
 #[test]
 fn written_settings_override_the_files() {
     let stretched = resnet().settings("resize = 'stretch'\nmean = [0.0]\nsoftmax = false");
-    assert_eq!(
-        (stretched.resize_short, stretched.mean, stretched.activation),
-        (None, Some(vec![0.0; 3]), None)
-    );
+    assert_eq!((stretched.resize_short, stretched.mean, stretched.activation), (None, Some(vec![0.0]), None));
     assert_eq!(resnet().settings("size = [320, 320]").resize_short, None);
     assert_eq!(
         resnet().settings("verdict = { ok = ['good'], min_score = 4.0 }").activation,
