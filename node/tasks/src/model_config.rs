@@ -21,8 +21,28 @@ pub(crate) fn read_json<T: DeserializeOwned>(
     key: &'static str,
 ) -> Result<Option<T>, SettingError> {
     let text = folder.find(file, BYTES_MAX).map_err(|reason| SettingError::new(key, reason))?;
-    let read = text.map(|text| serde_json::from_str(&text)).transpose();
+    let read = text.map(|text| parse(&text)).transpose();
     read.map_err(|error| SettingError::new(key, format!("{file}: {error}")))
+}
+
+fn parse<T: DeserializeOwned>(text: &str) -> serde_json::Result<T> {
+    let mut value: Value = serde_json::from_str(text)?;
+    accept_whole_floats(&mut value);
+    // Only the text gives an error its line.
+    serde_json::from_value(value).or_else(|_| serde_json::from_str(text))
+}
+
+/// Turns `224.0` into `224`, as programs often have one type for all numbers. The parser limits the depth.
+fn accept_whole_floats(value: &mut Value) {
+    if let Some(number) = value.as_f64() {
+        if number.fract() == 0.0 && (0.0..=f64::from(u32::MAX)).contains(&number) {
+            *value = Value::from(number as u32);
+        }
+    } else if let Some(array) = value.as_array_mut() {
+        array.iter_mut().for_each(accept_whole_floats);
+    } else if let Some(object) = value.as_object_mut() {
+        object.values_mut().for_each(accept_whole_floats);
+    }
 }
 
 /// `config.json` of transformers or timm.

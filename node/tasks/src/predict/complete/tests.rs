@@ -325,3 +325,11 @@ fn implausible_boxes_get_no_verdict() {
     assert!(error([30.0, 30.0, 8.0, 8.0, 0.9, 0.0]).contains("inverted box"));
     assert!(error([0.0, 0.0, 8.0, 8.0, 70.0, 0.0]).contains("score 70, outside 0 to 1"));
 }
+
+#[test]
+fn whole_numbers_in_the_files_may_be_floats() {
+    let settings =
+        Export::classifier(json!({"size": {"shortest_edge": 224.0}, "resample": 3.0})).settings("");
+    assert_eq!((settings.size, settings.filter), (Some([224; 2]), Some(Filter::Bicubic)));
+    assert!(Export::classifier(json!({"size": 224.5})).rejection().contains("size"));
+}
