@@ -44,12 +44,27 @@ pub(super) fn describe_images(model: ModelContext<'_>) -> bool {
     if of_graph(model).is_some() {
         return true;
     }
-    let config = ModelConfig::read(model.folder, KEY);
-    if has(&model.signature.inputs, "pixel_values") {
-        !matches!(config, Ok(None))
-    } else {
-        config.is_ok_and(|config| config.as_ref().and_then(timm::pretrained_cfg).is_some())
+    let inputs = &model.signature.inputs;
+    let has_pixels = has(inputs, "pixel_values");
+    // `torch.onnx.export` leaves the input's name to the user.
+    let takes_images = has_pixels || inputs.first().is_some_and(|spec| spec.shape.len() == 4);
+    if takes_images && has(&model.signature.outputs, "logits") && has_preprocessor(model) {
+        return true;
     }
+    match ModelConfig::read(model.folder, KEY) {
+        Ok(Some(config)) => {
+            has_pixels
+                || timm::pretrained_cfg(&config).is_some()
+                || (takes_images && transformers::names_image_task(&config))
+        }
+        Ok(None) => false,
+        Err(_) => has_pixels,
+    }
+}
+
+/// Also where it cannot be read.
+fn has_preprocessor(model: ModelContext<'_>) -> bool {
+    !matches!(read_json::<Value>(model.folder, PREPROCESSOR_FILE, KEY), Ok(None))
 }
 
 /// All sources of a model. `written` is the section as `model.toml` has it.
@@ -78,13 +93,16 @@ fn of_graph(model: ModelContext<'_>) -> Option<Result<Source, String>> {
 }
 
 fn of_files(written: &Predict, model: ModelContext<'_>) -> Result<Vec<Source>, SettingError> {
-    let config = ModelConfig::read(model.folder, KEY)?.unwrap_or_default();
+    let mut config = ModelConfig::read(model.folder, KEY)?.unwrap_or_default();
+    if config.model_type.is_none() {
+        config.model_type = transformers::model_type_of(config.architecture());
+    }
     let in_file = |file: &'static str| move |reason| SettingError::new(KEY, format!("{file}: {reason}"));
     let outputs = &model.signature.outputs;
     let timm_cfg = timm::pretrained_cfg(&config);
     let mut settings = match timm_cfg {
         Some(cfg) => timm::read(cfg, &config, outputs),
-        None => transformers::read(&config, outputs)
+        None => transformers::read(&config, outputs, has_preprocessor(model))
             .or_else(|reason| if names_outputs(written) { Ok(Predict::default()) } else { Err(reason) }),
     }
     .map_err(in_file(CONFIG_FILE))?;

@@ -333,3 +333,27 @@ fn whole_numbers_in_the_files_may_be_floats() {
     assert_eq!((settings.size, settings.filter), (Some([224; 2]), Some(Filter::Bicubic)));
     assert!(Export::classifier(json!({"size": 224.5})).rejection().contains("size"));
 }
+
+#[test]
+fn sparse_files_work_where_they_are_unambiguous() {
+    let stated = json!({"size": {"height": 8, "width": 6}, "image_mean": 0.25, "image_std": 0.5});
+    let mut export = Export::new(&[("x", &[-1; 4])], &[("logits", &[-1, 2])]);
+    export.files = vec![("preprocessor_config.json", stated.clone())];
+    let settings = export.settings("");
+    assert_eq!(
+        (settings.size, settings.mean, settings.activation),
+        (Some([6, 8]), Some(vec![0.25; 3]), Some(Activation::Softmax))
+    );
+    export.files[0].1["size"] = 8.into();
+    assert!(export.rejection().contains("no image_processor_type"), "a square, or the short side");
+
+    let of = |architecture: &str, outputs: &[(&str, &[i64])]| {
+        Export::transformers(outputs, json!({"architectures": [architecture]}), stated.clone()).settings("")
+    };
+    let queries: [(&str, &[i64]); 2] = [("logits", &[1, 9, 3]), ("pred_boxes", &[1, 9, 4])];
+    assert_eq!(of("DetrForObjectDetection", &queries).activation, Some(Activation::Softmax));
+    assert_eq!(of("RTDetrForObjectDetection", &queries).activation, Some(Activation::Sigmoid));
+    let config = json!({"architectures": ["Dinov2Model"]});
+    let dino = Export::transformers(&[("last_hidden_state", &[1, 3, 4])], config, json!({}));
+    assert_eq!(dino.settings("").embedding, Some(Embedding::Cls));
+}

@@ -8,7 +8,7 @@ use super::{IMAGENET_MEAN, IMAGENET_STD, transformers::NAME_CHARS_MAX};
 use crate::predict::settings::{Channels, CropRounding, Filter, Predict, Resize};
 
 /// Keys that do not change the pixels of a single image.
-const IGNORED: [&str; 16] = [
+const IGNORED: [&str; 17] = [
     "_processor_class",
     "_valid_processor_keys",
     "data_format",
@@ -25,6 +25,7 @@ const IGNORED: [&str; 16] = [
     "reduce_labels",
     "return_segmentation_masks",
     "return_tensors",
+    "transformers_version",
 ];
 
 /// Means and standard deviations.
@@ -113,6 +114,19 @@ impl Class {
             "rt_detr" => "RTDetr",
             _ => return None,
         })
+    }
+
+    /// For a file of no known class that states its size, crop and normalisation.
+    fn of_keys(keys: &Map<String, Value>) -> Option<Self> {
+        let has = |key: &str| keys.get(key).is_some_and(|value| !value.is_null());
+        let is_off = |key: &str| keys.get(key).is_some_and(|value| *value == false);
+        let crops = has("do_center_crop") && has("crop_size");
+        let is_stated = keys.get("size").is_some_and(Value::is_object)
+            && (crops || !has("crop_size"))
+            && (is_off("do_normalize") || (has("image_mean") && has("image_std")));
+        let plain = Self::named("ViT").filter(|_| is_stated)?;
+        // The file's `crop_size` replaces this side.
+        Some(Self { crop: crops.then_some(224), ..plain })
     }
 }
 
@@ -204,7 +218,7 @@ fn class(keys: &mut Keys, model_type: Option<&str>) -> Result<Class, String> {
     let name: Option<String> = keys.take("image_processor_type")?.or(keys.take("feature_extractor_type")?);
     let Some(name) = name else {
         let model_type = model_type.unwrap_or_default();
-        return Class::of_model_type(model_type).ok_or_else(|| {
+        return Class::of_model_type(model_type).or_else(|| Class::of_keys(&keys.0)).ok_or_else(|| {
             let model_type = clipped(model_type, NAME_CHARS_MAX);
             format!("it has no image_processor_type, and none is known for the model_type {model_type:?}")
         });

@@ -16,18 +16,45 @@ use crate::{
 /// Longest name from a file that a message repeats, in characters.
 pub(super) const NAME_CHARS_MAX: usize = 64;
 
+pub(super) fn names_image_task(config: &ModelConfig) -> bool {
+    let architecture = config.architecture();
+    architecture.contains("ForImageClassification") || architecture.ends_with("ForObjectDetection")
+}
+
+/// The `model_type` of an architecture, for a file that leaves it out.
+pub(super) fn model_type_of(architecture: &str) -> Option<String> {
+    let family =
+        architecture.strip_suffix("Model").or(architecture.rsplit_once("For").map(|(family, _)| family))?;
+    Some(match family {
+        "RTDetr" => "rt_detr".to_owned(),
+        "RTDetrV2" => "rt_detr_v2".to_owned(),
+        "DFine" => "d_fine".to_owned(),
+        "ConditionalDetr" => "conditional_detr".to_owned(),
+        "DeformableDetr" => "deformable_detr".to_owned(),
+        "TableTransformer" => "table-transformer".to_owned(),
+        "MobileNetV1" => "mobilenet_v1".to_owned(),
+        "MobileNetV2" => "mobilenet_v2".to_owned(),
+        other => other.to_ascii_lowercase(),
+    })
+}
+
 /// # Errors
 /// The architecture is not supported.
-pub(super) fn read(config: &ModelConfig, outputs: &[TensorSpec]) -> Result<Predict, String> {
+pub(super) fn read(
+    config: &ModelConfig,
+    outputs: &[TensorSpec],
+    has_preprocessor: bool,
+) -> Result<Predict, String> {
     let architecture = config.architecture();
     let model_type = config.model_type.as_deref().unwrap_or_default();
     let pooled = ["image_embeds", "pooler_output"].into_iter().find(|name| has(outputs, name));
     // An export for feature extraction keeps the architecture of its checkpoint, and drops the head.
     let is_headless = !has(outputs, "logits") && (pooled.is_some() || has(outputs, "last_hidden_state"));
     let generates = architecture.contains("EncoderDecoder") || architecture.ends_with("Generation");
-    // A file of transformers without an architecture leaves the task to the outputs.
-    let is_unnamed = architecture.is_empty() && !model_type.is_empty();
-    if is_headless && !generates && !model_type.is_empty() {
+    let is_of_transformers = has_preprocessor || !model_type.is_empty();
+    // Files of transformers without an architecture leave the task to the outputs.
+    let is_unnamed = architecture.is_empty() && is_of_transformers;
+    if is_headless && !generates && is_of_transformers {
         embedding(model_type, pooled)
     } else if architecture.ends_with("ForObjectDetection") || (is_unnamed && has(outputs, "pred_boxes")) {
         detector(config, model_type)
