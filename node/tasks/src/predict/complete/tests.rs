@@ -357,3 +357,12 @@ fn sparse_files_work_where_they_are_unambiguous() {
     let dino = Export::transformers(&[("last_hidden_state", &[1, 3, 4])], config, json!({}));
     assert_eq!(dino.settings("").embedding, Some(Embedding::Cls));
 }
+
+#[test]
+fn sparse_ultralytics_metadata_is_not_misread() {
+    let early = Export::ultralytics(&[("output0", &[1, 300, 6])], &[("task", "detect")]);
+    assert_eq!(early.settings("").boxes, Some(BoxForm::End2End));
+    let mut obb = Export::ultralytics(&[("output0", &[1, 7, 84])], &[("task", "obb")]);
+    obb.graph.metadata.remove("names");
+    assert_eq!(obb.settings("boxes = 'yolo'").rotated, Some(true));
+}

@@ -27,7 +27,12 @@ pub(super) fn read(
     let get = |key: &str| metadata.get(key).map(String::as_str);
     let says = |key: &str, word: &str| get(key).is_some_and(|text| text.contains(word));
     let pair = |key: &str| <[u32; 2]>::try_from(numbers(get(key)?)).ok();
-    let labels = names(get("names")?)?;
+    let labels = match get("names") {
+        Some(text) => names(text)?,
+        // Without its task, the angle of a rotated box would pass for the score of a label.
+        None if says("author", "Ultralytics") || get("task") == Some("obb") => Vec::new(),
+        None => return None,
+    };
     let size = pair("imgsz").map(|[height, width]| [width, height]);
     let base = Predict { labels, size, resize: Some(Resize::Fit), ..Predict::default() };
     let Some(task) = get("task") else {
@@ -47,7 +52,10 @@ pub(super) fn read(
     if says("head", "RTDETR") || says("description", "rtdetr") || says("description", "rt-detr") {
         return Some(Ok(rt_detr(base, signature)));
     }
-    let is_finished = says("end2end", "True") || says("args", "'nms': True");
+    // Early exports of YOLOv10 do not say it. With two labels, a label's index would pass for a score.
+    let looks_finished = get("end2end").is_none()
+        && matches!(&signature.outputs[..], [spec] if matches!(spec.shape[..], [_, 300, 6]));
+    let is_finished = looks_finished || says("end2end", "True") || says("args", "'nms': True");
     let is_dynamic = signature.inputs.first().is_some_and(|spec| dimensions(spec, None).2 == [None; 2]);
     let yolo = Predict {
         boxes: Some(if is_finished { BoxForm::End2End } else { BoxForm::YoloV8 }),
