@@ -91,12 +91,15 @@ impl Classifier {
         Err(reason.to_owned())
     }
 
-    /// A warning where a limit looks like a probability, and this output shows that it is compared with logits.
+    /// A threshold only shortens the list, so it gets a warning where a verdict's limit gets an error.
     pub(super) fn logits_warning(&self, output: &Output) -> Option<String> {
-        let mut limits = self.threshold.into_iter().chain(self.judge.as_ref().map(|judge| judge.score_min));
-        let limit =
-            limits.find(|limit| 0.0 < *limit && *limit < 1.0).filter(|_| self.activation.is_none())?;
-        let score = output.values.iter().find(|score| !is_probability(**score))?;
+        self.logits_mismatch(self.threshold, &output.values)
+    }
+
+    /// The reason, where a limit looks like a probability and these scores are logits.
+    fn logits_mismatch(&self, limit: Option<f32>, scores: &[f32]) -> Option<String> {
+        let limit = limit.filter(|limit| 0.0 < *limit && *limit < 1.0 && self.activation.is_none())?;
+        let score = scores.iter().find(|score| !is_probability(**score))?;
         Some(format!(
             "the limit {limit} is compared with raw scores such as {score}: set activation in [predict] to \
              \"softmax\" or \"sigmoid\", or to \"none\" if that is intended"
@@ -122,6 +125,10 @@ impl Classifier {
         self.activation.unwrap_or(Activation::None).apply(&mut scores);
         if let Some(at) = scores.iter().position(|score| !score.is_finite()) {
             return Err(format!("its score {at} is {}, which is not a number", scores[at]));
+        }
+        let min_score = self.judge.as_ref().map(|judge| judge.score_min);
+        if let Some(reason) = self.logits_mismatch(min_score, &scores) {
+            return Err(reason);
         }
         let count = options.top_k.unwrap_or(self.top_k).max(1) as usize;
         let best = top(&scores, count, |a, b| best_first(f64::from(*a), f64::from(*b)));
@@ -220,6 +227,16 @@ mod tests {
         ] {
             assert!(open.decode(&output, &[], Options::default()).is_err(), "{output:?}");
         }
+    }
+
+    #[test]
+    fn probability_limit_on_logits_gets_no_verdict() {
+        let settings = "verdict = { ok = ['good'], min_score = 0.9 }";
+        let logits = Output::of(&[1, 2], &[12.0, 3.0]);
+        let raw = classifier(settings, &[1, 2], &labels(2)).unwrap();
+        assert!(raw.decode(&logits, &labels(2), Options::default()).unwrap_err().contains("set activation"));
+        assert_eq!(verdict(settings, &[0.95, 0.05]), "OK");
+        assert_eq!(verdict(&format!("activation = 'none'\n{settings}"), &[12.0, 3.0]), "OK");
     }
 
     #[test]
