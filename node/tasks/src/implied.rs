@@ -68,9 +68,10 @@ impl Tasks {
         let rejection = match imply_task(&mut implied, signature, folder, graph) {
             Some(inputs) => match load(&implied) {
                 Ok(loaded) => return Ok(loaded),
-                Err(wrong) => {
-                    Some(format!("it takes no {inputs}, though its files say so: {}", wrong.reason))
-                }
+                Err(wrong) => Some(format!(
+                    "it takes no {inputs}, though its files say so: {}: {}",
+                    wrong.key, wrong.reason
+                )),
             },
             None => unsupported(folder),
         };

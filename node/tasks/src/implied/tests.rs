@@ -61,6 +61,7 @@ fn failing_task_is_an_error_only_where_the_settings_name_it() {
     let export = [("task", "classify"), ("names", "['dent']")];
     let (tasks, warnings) = open(&vector, &[], &export).unwrap();
     assert!(tasks.list().is_empty() && tasks.rejection().starts_with("it takes no images"), "{tasks:?}");
+    assert!(tasks.rejection().contains("predict.input: "), "{tasks:?}");
     assert_eq!(warnings, [tasks.rejection()]);
     assert!(open(&vector, &[("model.toml", "[predict]")], &export).is_err());
 }

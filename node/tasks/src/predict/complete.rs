@@ -33,6 +33,13 @@ pub(super) fn complete(
 ) -> Result<(), SettingError> {
     let (mean, std) = (settings.mean.clone(), settings.std.clone());
     for mut source in sources::read(settings, model)? {
+        if settings.boxes.is_some_and(BoxForm::is_yolo)
+            && settings.output.is_none()
+            && source.settings.boxes.is_some_and(BoxForm::has_separate_outputs)
+        {
+            let reason = format!("names a YOLO, but this is a DETR ({}): remove the key", source.origin);
+            return Err(SettingError::new("predict.boxes", reason));
+        }
         merge_geometry(settings, &mut source, origins);
         fill!(settings, source, origins: filter, channels);
         // A graph that takes bytes normalises them itself.

@@ -241,6 +241,7 @@ fn detr_gets_a_pixel_mask_and_unclipped_boxes() {
     let outputs = [Output::of(&[1, 1, 4], &[0.125, 0.5, 0.5, 0.5]), Output::of(&[1, 1, 2], &[99.0, 0.0])];
     let dent = json!({"label": "dent", "index": 0, "score": 1.0, "box": [-16.0, 16.0, 48.0, 48.0]});
     assert_eq!(parsed(export.respond("", &outputs)), json!({"boxes": [dent]}));
+    assert!(export.load("boxes = 'yolo'").unwrap_err().reason.contains("this is a DETR"));
 }
 
 #[test]
