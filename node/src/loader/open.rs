@@ -19,6 +19,12 @@ impl Loader {
     pub(super) fn open(&self, id: &VersionId, files: &Files) -> Result<Model, String> {
         let Parts { node, opener, watch, queue_max, alive, .. } = &self.parts;
         let ready = opener.open(files)?;
+        let served = self.parts.loaded_models.find(&id.name, Some(id.version));
+        // A typo in `config.json` must not take a serving version's task away, as one in `model.toml` does not.
+        let is_task_rejected = ready.info.warnings.contains(&ready.info.task_rejection);
+        if is_task_rejected && served.as_ref().is_ok_and(|model| !model.tasks.list().is_empty()) {
+            return Err(ready.info.task_rejection.clone());
+        }
         let open = {
             let engine = Arc::clone(&opener.engine);
             let path = files.model.clone();
@@ -43,7 +49,6 @@ impl Loader {
             }
         };
         // One that takes a serving version's place goes on counting.
-        let served = self.parts.loaded_models.find(&id.name, Some(id.version));
         let counters = served.map(|model| Arc::clone(&model.counters)).unwrap_or_default();
         let serial = self.loads.fetch_add(1, Ordering::Relaxed);
         let context = WorkerContext {

@@ -294,6 +294,19 @@ async fn boxes_are_told_in_pixels_of_the_image_that_was_sent() {
 }
 
 #[tokio::test]
+async fn broken_config_does_not_take_the_task_from_a_serving_version() {
+    let home = lamp("");
+    put(&home, "lamp/model.toml", b"");
+    put(&home, "lamp/config.json", br#"{"architectures": ["ViTForImageClassification"]}"#);
+    put(&home, "lamp/preprocessor_config.json", br#"{"size": 8}"#);
+    let floor = floor(home.path()).await;
+    put(&home, "lamp/config.json", b"{");
+    let told = floor.load("lamp").await.unwrap_err();
+    assert!(told.message.contains("config.json") && told.message.contains("keeps serving"), "{told}");
+    assert!(floor.send(Request::of("lamp").image(&png(8, 8, [0; 3]))).await.is_ok());
+}
+
+#[tokio::test]
 async fn files_beside_a_classifier_are_applied() {
     let home = lamp("");
     let long = "green, ".repeat(20);
