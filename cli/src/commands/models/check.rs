@@ -83,7 +83,24 @@ impl CheckArgs {
 /// Whether a directory is an exported or downloaded model, and no repository with a model called `model` or `onnx`.
 fn is_one_folder(directory: &Path) -> bool {
     let has = |path: &str| directory.join(path).exists();
-    has("weights/onnx") || (has("config.json") && (has("model.onnx") || has("onnx")))
+    let is_described = has("config.json") || has("preprocessor_config.json");
+    has("weights/onnx") || (is_described && (has("model.onnx") || has("onnx") || has_one_graph(directory)))
+}
+
+/// Whether a directory has exactly one `*.onnx` and no directory of other models.
+fn has_one_graph(directory: &Path) -> bool {
+    let paths = |directory: &Path| -> Vec<PathBuf> {
+        std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
+    };
+    let is_graph = |path: &Path| path.extension().is_some_and(|extension| extension == "onnx");
+    let is_version =
+        |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().parse::<u64>().is_ok());
+    let is_model = |path: &Path| paths(path).iter().any(|within| is_graph(within) || is_version(within));
+    let entries = paths(directory);
+    let graphs: Vec<_> = entries.iter().filter(|path| is_graph(path)).collect();
+    // `NAME.toml` is read only at the top of a repository.
+    matches!(graphs[..], [graph] if !graph.with_extension("toml").exists())
+        && !entries.iter().any(|path| is_model(path))
 }
 
 /// Looks at a model's folder as a repository would hold it: `NAME/` or `NAME/VERSION/`.
@@ -261,6 +278,17 @@ mod tests {
         put("weld/1/model.onnx", b"\x1b[2J");
         put("a b.onnx", b"x");
         home
+    }
+
+    #[test]
+    fn folder_may_have_one_graph_of_any_name() {
+        let (folder, repository) = (tempfile::tempdir().unwrap(), repository());
+        fs::write(folder.path().join("net.onnx"), b"x").unwrap();
+        assert!(!is_one_folder(folder.path()));
+        for home in [&folder, &repository] {
+            fs::write(home.path().join("config.json"), b"{}").unwrap();
+        }
+        assert!(is_one_folder(folder.path()) && !is_one_folder(repository.path()));
     }
 
     #[test]
