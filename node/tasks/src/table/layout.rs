@@ -103,7 +103,8 @@ impl<'a> Layout<'a> {
     fn new(data: Records<'a>, indices: Vec<usize>, first: &Record<'_>) -> Self {
         // A decimal comma without quotes shifts the cells, and an empty last one would hide that.
         let width_max = if data.delimiter == ',' { first.cells.len() } else { usize::MAX };
-        Self { data, width: first.width().max(indices.len()), indices, width_max }
+        let width = first.width().max(indices.len());
+        Self { data: data.keep_empty_rows(width), width, indices, width_max }
     }
 }
 

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use super::columns::COLUMNS_MAX;
 
-/// A record with at least one cell that is not empty.
+/// A record. All its cells are empty only after [`Records::keep_empty_rows`].
 #[derive(Debug)]
 pub(super) struct Record<'a> {
     /// Where it begins, from 1.
@@ -29,11 +29,28 @@ pub(super) struct Records<'a> {
     rest: &'a str,
     line: usize,
     pub(super) delimiter: char,
+    /// Cells from which an empty record is a row.
+    empty_row_cells: usize,
+    /// Bytes after the last cell that is not empty.
+    trailing_bytes: usize,
 }
 
 impl<'a> Records<'a> {
     pub(super) fn new(text: &'a str, first_line: usize, delimiter: char) -> Self {
-        Self { rest: text, line: first_line, delimiter }
+        Self { rest: text, line: first_line, delimiter, empty_row_cells: usize::MAX, trailing_bytes: 0 }
+    }
+
+    /// From here on, `width` empty cells are a row of missing values: dropping it would shift all later results. Empty
+    /// rows at the end stay skipped, since spreadsheets write them for formatted cells.
+    pub(super) fn keep_empty_rows(self, width: usize) -> Self {
+        let filled =
+            self.rest.trim_end_matches(|c: char| c.is_whitespace() || c == self.delimiter || c == '"');
+        Self { empty_row_cells: width, trailing_bytes: self.rest.len() - filled.len(), ..self }
+    }
+
+    fn is_skipped(&self, record: &Record<'_>) -> bool {
+        record.width() == 0
+            && (record.cells.len() < self.empty_row_cells || self.rest.len() <= self.trailing_bytes)
     }
 
     fn record(&mut self) -> Result<Record<'a>, String> {
@@ -89,7 +106,7 @@ impl<'a> Iterator for Records<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         while !self.rest.is_empty() {
             match self.record() {
-                Ok(record) if record.width() == 0 => {}
+                Ok(record) if self.is_skipped(&record) => {}
                 Ok(record) => return Some(Ok(record)),
                 Err(reason) => {
                     self.rest = "";

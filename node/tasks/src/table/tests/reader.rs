@@ -62,7 +62,7 @@ fn csv_gives_the_same_rows_however_it_was_saved() {
         clean.replace("ü", "u\u{308}"),
         clean.replace("-3", "\u{2212}3.0").replace("1234.5", "1.2345E+03"),
         clean.replace("true", "WAHR").replace("false", "FALSE").replace(",,", ",#N/A,"),
-        clean.replace("1234.5", " \"1,234.5\"").replace("A2", "\n  \n,,,,\n\"A\n\"\"2\""),
+        clean.replace("1234.5", " \"1,234.5\"").replace("A2", "\n  \n\"A\n\"\"2\""),
         german.replace("1234,5", "1.234,5"),
         german.replace("1234,5", "1\u{a0}234,5").replace("1200", "1'200"),
         format!("sep=;\n{german};;;;\n;;;;\n"),
@@ -76,6 +76,21 @@ fn csv_gives_the_same_rows_however_it_was_saved() {
             assert_eq!(shown(&bytes, "", &press(), None), ROWS, "{variant}: {text}");
         }
     }
+}
+
+#[test]
+fn an_empty_row_keeps_its_place_unless_it_is_at_the_end() {
+    check(
+        &model(&["a", "b"], &[Fp32; 2]),
+        &[
+            ("a;b\n;\n1;2\n;\n3;4\n;\n;\n", "NaN NaN | 1 2 | NaN NaN | 3 4"),
+            ("a,b\n1,2\n\n3,4\n\n", "1 2 | 3 4"),
+            (",\n1,2", "NaN NaN | 1 2"),
+            (",\na,b\n1,2", "1 2"),
+        ],
+    );
+    check(&model(&["a"], &[Fp32]), &[("a\n1\n\n\"\"\n2\n\n", "1 | NaN | NaN | 2")]);
+    check(&model(&[], &[Int64]), &[("1\n\n2", "error: line 2, column 1: the value is missing")]);
 }
 
 #[test]
