@@ -33,7 +33,10 @@ use crate::{
     kind::{Handler, TaskKind, TaskRequest},
     only_input,
     origins::Origins,
-    text::{Row, TEXTS_MAX, TextModel, document::check_response, implied, prepare_each, tokenizer::Sequence},
+    text::{
+        Row, TEXTS_MAX, TextModel, document::check_response, files::POOLING_FILE, implied, prepare_each,
+        tokenizer::Sequence,
+    },
     wanted, whole,
 };
 
@@ -74,12 +77,7 @@ impl TaskKind for Embed {
 
     fn files(&self) -> Vec<String> {
         let of_steps = self.steps.iter().flatten().flat_map(|step| Step::files(step));
-        self.text()
-            .files()
-            .into_iter()
-            .chain([sentence_transformers::POOLING_FILE.to_owned()])
-            .chain(of_steps)
-            .collect()
+        self.text().files().into_iter().chain([POOLING_FILE.to_owned()]).chain(of_steps).collect()
     }
 
     fn sections(settings: Option<&Self>) -> Vec<Section> {

@@ -21,13 +21,10 @@ use crate::{
     model_config::{CONFIG_FILE, read_json},
     origins::Origins,
     text::{
-        files::{LIBRARY_FILE, MODULES_FILE, Module, NAME_CHARS_MAX, TextFiles},
+        files::{LIBRARY_FILE, MODULES_FILE, Module, NAME_CHARS_MAX, POOLING_FILE, TextFiles},
         implied::EMBEDDING_OUTPUTS,
     },
 };
-
-/// Where the pooling is described, unless `modules.json` names another directory.
-pub(super) const POOLING_FILE: &str = "1_Pooling/config.json";
 
 const POOLING: &str = "embed.pooling";
 const INCLUDE_PROMPT: &str = "embed.include_prompt";
@@ -157,6 +154,18 @@ fn pooling(
     match read_json::<PoolingConfig>(folder, &file, POOLING)? {
         Some(config) => {
             let is_on = |key: &str| config.rest.get(key) == Some(&Value::Bool(true));
+            let is_unknown = |key: &&String| {
+                key.starts_with("pooling_mode_")
+                    && is_on(key.as_str())
+                    && !POOLING_SWITCHES.iter().any(|(known, _)| *known == key.as_str())
+            };
+            if settings.pooling.is_none()
+                && let Some(key) = config.rest.keys().find(is_unknown)
+            {
+                let reason =
+                    format!("{file}: {} is not supported: set pooling", clipped(key, NAME_CHARS_MAX));
+                return Err(SettingError::new(POOLING, reason));
+            }
             let switched: Vec<_> =
                 POOLING_SWITCHES.iter().filter(|(key, _)| is_on(key)).map(|(_, mode)| *mode).collect();
             let switched = (!switched.is_empty()).then_some(PoolingModes(switched));

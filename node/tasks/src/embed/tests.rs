@@ -86,6 +86,8 @@ fn what_is_not_supported_is_rejected_by_name() {
             .contains("LayerNorm as module 2 is not supported")
     );
     assert!(rejection(with_modules(&[], &json!({"pooling_mode": "median"}))).contains("median"));
+    let unknown_switch = with_modules(&[], &json!({"pooling_mode_median_tokens": true}));
+    assert!(rejection(unknown_switch).contains("pooling_mode_median_tokens is not supported"));
     let model = with_modules(&["Dense"], &json!({}));
     put_dense(&model, "2_Dense", "torch.nn.modules.activation.Mish");
     assert!(rejection(model).contains("Mish is not supported"));
@@ -146,4 +148,19 @@ fn a_dynamically_quantized_model_runs_texts_one_by_one() {
     model.graph.is_dynamically_quantized = true;
     model.embed(&["pump", "leak"], None).unwrap();
     assert_eq!(model.batches, [2, 1, 1]);
+}
+
+#[test]
+fn one_file_of_the_library_is_enough_to_imply_the_task() {
+    for (file, content) in [
+        ("1_Pooling/config.json", json!({"pooling_mode_cls_token": true})),
+        ("sentence_bert_config.json", json!({"max_seq_length": 8})),
+        ("config.json", json!({"model_type": "bert"})),
+    ] {
+        let model = encoder();
+        model.remove("config.json");
+        assert!(model.load().unwrap().list().is_empty());
+        model.json(file, &content);
+        assert_eq!(model.load().unwrap().info()[0].kind, "text embeddings", "{file}");
+    }
 }

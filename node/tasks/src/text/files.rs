@@ -16,6 +16,9 @@ pub(crate) const TOKENIZER_CONFIG_FILE: &str = "tokenizer_config.json";
 pub(crate) const MODULES_FILE: &str = "modules.json";
 pub(crate) const LIBRARY_FILE: &str = "config_sentence_transformers.json";
 
+/// Where the pooling is described, unless [`MODULES_FILE`] names another directory.
+pub(crate) const POOLING_FILE: &str = "1_Pooling/config.json";
+
 /// The settings of the Transformer module: the usual name, and those of early releases.
 pub(super) const TRANSFORMER_FILES: [&str; 7] = [
     "sentence_bert_config.json",

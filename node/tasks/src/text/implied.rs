@@ -3,7 +3,7 @@
 use lineside_wire::TaskInfo;
 
 use super::{
-    files::{LIBRARY_FILE, LibraryConfig, MODULES_FILE, Module, exists},
+    files::{LIBRARY_FILE, LibraryConfig, MODULES_FILE, Module, POOLING_FILE, TRANSFORMER_FILES, exists},
     inputs::INPUT_IDS,
     settings::{TOKENIZER_FILE, VOCABULARY_FILES},
 };
@@ -53,8 +53,14 @@ pub(crate) fn section(model: ModelContext<'_>) -> Option<&'static str> {
     if architecture.ends_with(TOKEN_HEAD) {
         return Some(TaskInfo::CLASSIFY);
     }
+    // Only Sentence Transformers writes these, and a copy may lack its `modules.json`.
+    if TRANSFORMER_FILES.iter().chain([&POOLING_FILE]).any(|file| exists(folder, file)) {
+        return Some(TaskInfo::EMBED);
+    }
     let has_output = |name: &&str| signature.outputs.iter().any(|spec| spec.name == *name);
-    let is_encoder = ENCODERS.iter().any(|end| architecture.ends_with(end));
+    // `architectures` is optional, and the outputs then tell.
+    let is_unnamed = config.is_some() && architecture.is_empty();
+    let is_encoder = is_unnamed || ENCODERS.iter().any(|end| architecture.ends_with(end));
     let has_embeddings =
         has_output(&EMBEDDING_OUTPUTS[0]) || (is_encoder && EMBEDDING_OUTPUTS.iter().any(has_output));
     let has_tokenizer = || VOCABULARY_FILES.iter().chain([&TOKENIZER_FILE]).any(|file| exists(folder, file));
