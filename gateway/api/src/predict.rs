@@ -6,7 +6,8 @@
 //! curl --data-binary @shift.csv http://localhost:8080/v2/models/tool-wear/predict
 //! ```
 //!
-//! The body goes to the node as it came. The node alone decodes it, and limits its pixels, texts or rows.
+//! The body goes to the node as it came. The node decodes it, and limits its pixels, texts or rows. The gateway only
+//! counts texts, for rate limits.
 
 pub mod form;
 mod media;

@@ -115,3 +115,18 @@ async fn json_rpc_predicts_from_an_image_a_text_or_records() {
         assert_eq!(predict(wrong.clone()).await["error"]["code"], -32602, "{wrong}");
     }
 }
+
+#[tokio::test]
+async fn each_text_is_charged_as_a_call_and_a_table_once() {
+    for (model, body, status) in [
+        ("notes", r#"{"texts":["a","b","c","d"]}"#, 429),
+        ("notes", "\u{feff}{\"texts\":[\"a\",\"b\",\"c\",\"d\"]}", 429),
+        ("ranker", r#"{"query":"q","documents":["a","b","c","d"]}"#, 429),
+        ("notes", r#"{"texts":["a","b"]}"#, 200),
+        ("wear", "[[1],[2],[3],[4]]", 200),
+    ] {
+        let gate = tasks::gate_with(GatewayConfig { rate_per_second: 1, burst: 3, ..config() });
+        let reply = gate.caller().await.post(&format!("/v2/models/{model}/predict"), body).await;
+        assert_eq!(reply.status, status, "{body}");
+    }
+}

@@ -5,15 +5,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lineside_gateway_core::{
     body::Reservation,
+    bounded::{List, Named},
+    encoding,
     errors::{Rejection, invalid},
     inference::{Inference, InferenceError, TaskBody, TaskInput, TaskModel, TaskResponse},
     models::PredictKind,
     recent::KeptImage,
+    worker_pool,
 };
 use lineside_wire::{Datatype, Fault, ModelVersion, Parameter, Parameters, Task, bytes_elements};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use super::media::{self, Media};
+use crate::rerank::DOCUMENTS_MAX;
 
 /// A body that its model takes.
 pub(super) struct PredictCall {
@@ -21,6 +25,8 @@ pub(super) struct PredictCall {
     input: TaskInput,
     /// The body, if it is an image.
     image: Option<Bytes>,
+    /// The body, if it may hold a list of texts.
+    texts: Option<Bytes>,
 }
 
 /// What is done with the node's document.
@@ -50,17 +56,24 @@ impl PredictCall {
                 (Task::DOCUMENT, None)
             }
         };
-        Ok(Self { model, input: TaskInput::one(name, 1, body, parameters)?, image })
+        let texts = (image.is_none() && model.kind != Some(PredictKind::Table)).then(|| body.clone());
+        Ok(Self { model, input: TaskInput::one(name, 1, body, parameters)?, image, texts })
     }
 
     /// Runs it, and counts its verdicts. `room` covers the body.
     pub(super) async fn run(
         self,
         inference: Inference<'_>,
-        room: Reservation,
+        mut room: Reservation,
         Output { only_verdict, keep_as }: Output,
     ) -> Result<TaskBody, InferenceError> {
-        let Self { model, input, image } = self;
+        let Self { model, mut input, image, texts } = self;
+        if let Some(body) = texts {
+            let json = encoding::utf8(body, &mut room)?;
+            let (count, kept_room) = worker_pool::run(json.len(), move || (count_texts(&json), room)).await;
+            room = kept_room;
+            input = input.with_items(count);
+        }
         let shared = Arc::clone(inference.shared());
         let kept = keep_as.zip(image);
         let kind = model.kind;
@@ -80,6 +93,19 @@ impl PredictCall {
         })
         .await
     }
+}
+
+/// How many texts a body has, at least 1. Each is charged as a call, as on the routes for embeddings and reranking.
+fn count_texts(json: &[u8]) -> u32 {
+    #[derive(Deserialize)]
+    struct Texts {
+        #[serde(alias = "documents")]
+        texts: List<IgnoredAny, DOCUMENTS_MAX>,
+    }
+
+    // Anything else is a single text, or is rejected by the node.
+    let count = serde_json::from_slice::<Named<Texts>>(json).map_or(1, |Named(list)| list.texts.0.len());
+    u32::try_from(count.max(1)).unwrap_or(u32::MAX)
 }
 
 /// The node's document, which is known to be a JSON object, and what `T` reads of it.

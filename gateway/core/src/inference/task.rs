@@ -56,6 +56,12 @@ impl TaskInput {
         Self { name, elements: items, items, pieces: vec![tensor], parameters }
     }
 
+    /// The same input, charged as this many calls.
+    #[must_use]
+    pub fn with_items(self, items: u32) -> Self {
+        Self { items, ..self }
+    }
+
     /// An input whose one element holds all items. The element is not copied.
     ///
     /// # Errors
