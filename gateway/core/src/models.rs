@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use lineside_wire::{Fault, FaultCode, ModelInfo, ModelParams, ModelState, ModelVersion, Task, TaskInfo};
+use lineside_client::InferCall;
+use lineside_wire::{
+    CallContext, Fault, FaultCode, InferParams, ModelInfo, ModelParams, ModelState, ModelVersion, Parameters,
+    PayloadBuilder, Task, TaskInfo,
+};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
@@ -75,6 +79,30 @@ impl PredictKind {
 /// Whether the model may have tasks that it does not list: a node finds them when it loads the model.
 pub fn has_unknown_tasks(model: &ModelInfo) -> bool {
     model.state != ModelState::Ready && model.tasks.is_empty()
+}
+
+/// Whether the model loads on demand and has not yet, so that nobody knows what it takes.
+pub fn awaits_first_load(model: &ModelInfo) -> bool {
+    let is_text = model.engine.as_ref().is_some_and(|engine| engine.text.is_some());
+    takes_requests(model) && has_unknown_tasks(model) && model.inputs.is_empty() && !is_text
+}
+
+/// Makes one node load a model on demand, with a call without inputs that it rejects once it has loaded the model.
+///
+/// An order to load would reach every node, also those where an operator has unloaded the model.
+pub async fn load_on_demand(cluster: &dyn Cluster, model: &ModelInfo, deadline: Instant) {
+    let params = InferParams {
+        model: model.name.clone(),
+        version: Some(model.version),
+        inputs: Vec::new(),
+        outputs: Vec::new(),
+        parameters: Parameters::new(),
+        task: None,
+        classification: Default::default(),
+    };
+    let call =
+        InferCall { params, payload: PayloadBuilder::new(), deadline, context: CallContext::default() };
+    drop(timeout_at(deadline, cluster.infer(call)).await);
 }
 
 /// Returns the name of the only reranker in the caller's scope, for a request that names no model.

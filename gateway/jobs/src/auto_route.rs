@@ -28,6 +28,9 @@ use crate::submit::post;
 /// How long a node may take to name a model's inputs, where the member list has no room for them.
 const DESCRIBE_WITHIN: Duration = Duration::from_secs(5);
 
+/// How long one attempt of a job waits for a model that loads on demand. The next attempt waits again.
+const LOAD_WITHIN: Duration = Duration::from_secs(30);
+
 const JSON: &str = "application/json";
 
 type Fields<'a> = BTreeMap<String, &'a RawValue>;
@@ -41,7 +44,7 @@ pub(crate) fn takes_text(models: &[ModelInfo], name: &str) -> bool {
 /// Returns the request that a job runs.
 ///
 /// # Errors
-/// The body is nothing that the model's task takes.
+/// The body is nothing that the model's task takes, or that task is not known yet.
 pub(crate) async fn resolve(
     cluster: &dyn Cluster,
     name: &str,
@@ -49,7 +52,16 @@ pub(crate) async fn resolve(
     request: Request,
 ) -> Result<Request, Fault> {
     let is_auto = request.headers.iter().any(|(name, _)| name == AUTO_ROUTE.0);
-    if !is_auto || !models::find(&cluster.models(), name, version).is_ok_and(has_text_task) {
+    let listed = cluster.models();
+    let Some(model) = models::find(&listed, name, version).ok().filter(|_| is_auto) else {
+        return Ok(request);
+    };
+    if models::awaits_first_load(model) {
+        models::load_on_demand(cluster, model, Instant::now() + LOAD_WITHIN).await;
+        // The job stays queued, and runs once the member list has the model's tasks.
+        return Err(models::not_ready(model));
+    }
+    if !has_text_task(model) {
         return Ok(request);
     }
     let models = models::described(cluster, name, version, Instant::now() + DESCRIBE_WITHIN).await;

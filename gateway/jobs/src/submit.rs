@@ -451,7 +451,7 @@ fn image(
     input: &RawValue,
     uploaded: Option<Bytes>,
 ) -> Result<Option<(String, Bytes)>, Rejection> {
-    if !model.tasks.contains(&Task::Predict) {
+    if !model.tasks.contains(&Task::Predict) && !models::awaits_first_load(model) {
         return Ok(None);
     }
     if let Some(image) = uploaded {

@@ -8,7 +8,7 @@ use std::{
 
 use lineside_brokers::{Brokers, Member};
 use lineside_gateway::{GatewayConfig, Jobs, JobsConfig, Services, Shared};
-use lineside_wire::{ClusterId, ModelState, NodeId, testing};
+use lineside_wire::{ClusterId, EngineInfo, ModelInfo, ModelState, NodeId, testing};
 use serde_json::{Value, json};
 
 use crate::{
@@ -604,4 +604,22 @@ async fn a_job_that_names_only_its_model_runs_the_models_task() {
         json!({"model": "surface", "input": {"image": "data:image/jpeg;base64,/9j/4A==", "heatmap": true}});
     caller.post_with("/v1/predictions", &[("Prefer", "wait=20")], image.to_string()).await;
     assert!(plant.gate.line.last_call().0.params.parameters.contains_key("heatmap"));
+}
+
+#[tokio::test]
+async fn a_job_makes_its_model_load_on_demand_and_then_runs_its_task() {
+    let plant = Plant::open();
+    let line = &plant.gate.line;
+    let engine = Some(Box::new(EngineInfo { on_demand: true, ..EngineInfo::default() }));
+    let idle = ModelInfo { engine, inputs: Vec::new(), ..testing::model("notes", ModelState::Unavailable) };
+    line.further.lock().unwrap().push(idle);
+    let mut caller = plant.gate.caller().await;
+    let job = json!({"model": "notes", "input": {"text": "a"}});
+    let taken = caller.post("/v1/predictions", job.to_string()).await.json();
+    eventually("the model is asked to load", async || !line.calls.lock().unwrap().is_empty()).await;
+    assert!(line.last_call().0.params.inputs.is_empty());
+
+    *line.further.lock().unwrap() = vec![crate::tasks::with_section("notes", "classify")];
+    let path = format!("/v1/predictions/{}", taken["id"].as_str().unwrap());
+    assert_eq!(until(&mut caller, &path, "succeeded").await["output"]["labels"][0]["label"], "leak");
 }
