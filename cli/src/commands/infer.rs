@@ -73,7 +73,24 @@ impl InferArgs {
         connect.run(async move |client| {
             let list = client.members().await.map_err(|error| not_answered(&error))?;
             let roster = Roster::new(list);
-            let info = known(find(roster.models(), &model, version)?)?;
+            let listed = find(roster.models(), &model, version)?;
+            let loaded: ModelInfo;
+            let info = if awaits_first_load(listed) {
+                // The node loads the model before it rejects a call without inputs, and then knows what it takes.
+                let call = client.infer(&model).version(listed.version.0).deadline(deadline);
+                match call.send().await {
+                    Ok(Answer { node, .. }) | Err(CallError::Refused { node, .. }) => {
+                        let params =
+                            ModelParams { model: listed.name.clone(), version: Some(listed.version) };
+                        let answer = client.ask_member(node, method::MODELS_GET, &params).await;
+                        loaded = answer.map_err(|error| not_answered(&error))?;
+                        known(&loaded)?
+                    }
+                    Err(error) => return Err(not_inferred(&error, listed, None)),
+                }
+            } else {
+                known(listed)?
+            };
             // The member list had no room for what it takes.
             let told: ModelInfo;
             let info = if info.state == ModelState::Ready && info.outputs.is_empty() {
@@ -134,6 +151,12 @@ fn find<'a>(
         };
         Failure::new(Exit::Failure, format!("the cluster has no model {name}{version}"), why, remedy)
     })
+}
+
+/// Whether the model loads on demand and has not yet.
+fn awaits_first_load(model: &ModelInfo) -> bool {
+    let on_demand = model.engine.as_ref().is_some_and(|engine| engine.on_demand);
+    on_demand && model.state != ModelState::Ready && model.inputs.is_empty()
 }
 
 /// A model that was never loaded has not said what it takes: nothing could be sent to it.
@@ -211,6 +234,9 @@ mod tests {
         assert!(known(&broken).is_ok());
         broken.inputs.clear();
         assert!(known(&broken).unwrap_err().text().contains("it is no ONNX model"));
+        assert!(!awaits_first_load(&broken));
+        broken.engine.get_or_insert_default().on_demand = true;
+        assert!(awaits_first_load(&broken));
     }
 
     #[test]

@@ -33,8 +33,9 @@ impl FileKind {
             TaskInfo::TABLE => Some(Self::Table),
             _ => None,
         });
-        // A model's tasks are known only while it is loaded.
-        let predicts = model.tasks.contains(&Task::Predict) || model.state != ModelState::Ready;
+        // A model that is not loaded may not list its tasks.
+        let is_unknown = model.state != ModelState::Ready && model.tasks.is_empty();
+        let predicts = model.tasks.contains(&Task::Predict) || is_unknown;
         let embeds = model.tasks.contains(&Task::Embed) && (!predicts || content_type(file).is_some());
         listed.or(embeds.then_some(Self::Embed)).or(predicts.then_some(Self::Image)).ok_or_else(|| {
             let rejection = model.engine.as_ref().map(|engine| engine.task_rejection.as_str());
