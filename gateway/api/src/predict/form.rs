@@ -220,7 +220,7 @@ mod tests {
             0..60,
         );
         ("[a-z \"\\\\;=]{1,8}", any::<bool>(), bytes).prop_map(|(name, is_file, bytes)| Part {
-            content_type: String::new(),
+            content_type: "image/jpeg".to_owned(),
             name,
             is_file,
             bytes: bytes.into(),
