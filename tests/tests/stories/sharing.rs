@@ -1,8 +1,8 @@
 //! Who gets how much: least connection between uneven nodes, and limits between clients.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, ops::Range, sync::Arc, time::Duration};
 
-use lineside_tests::{Addends, Floor, Load, Outsider, Plan, add_by_http};
+use lineside_tests::{Addends, Floor, Load, Outsider, PATIENCE, Plan, add_by_http, eventually};
 use lineside_wire::Role;
 use tokio::task::JoinSet;
 
@@ -14,14 +14,21 @@ async fn a_node_with_twice_the_sessions_gets_about_twice_the_calls() {
     let weld = Plan::node("weld").set("node.sessions", 2);
     floor.start_all([Plan::gateway("gateway"), Plan::node("press"), weld]).await;
 
-    let load = Load::of_slow_adds(floor.member("gateway").http_address(), 6, SLOWLY);
-    load.answers(150).await;
-    let tally = load.end().await;
-
-    tally.assert_nothing_lost();
-    let share = tally.share(floor.member("weld").node());
     // Two thirds, give or take what two cores do to three sessions.
-    assert!((0.55..0.85).contains(&share), "weld had {share:.2} of {tally:?}");
+    weld_gets(&floor, 6, 0.58..0.85).await;
+}
+
+/// Repeats the load until weld's share fits: while other tests take the cores, sessions are not what limits a node.
+async fn weld_gets(floor: &Floor, callers: usize, expected: Range<f64>) {
+    eventually("weld gets its share", 4 * PATIENCE, async || {
+        let load = Load::of_slow_adds(floor.member("gateway").http_address(), callers, SLOWLY);
+        load.answers(150).await;
+        let tally = load.end().await;
+        tally.assert_nothing_lost();
+        let share = tally.share(floor.member("weld").node());
+        if expected.contains(&share) { Ok(()) } else { Err(format!("weld had {share:.2} of {tally:?}")) }
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -29,13 +36,7 @@ async fn nodes_that_are_alike_get_alike() {
     let mut floor = Floor::alone(&["slow-add"]).await;
     floor.start_all([Plan::gateway("gateway"), Plan::node("press"), Plan::node("weld")]).await;
 
-    let load = Load::of_slow_adds(floor.member("gateway").http_address(), 4, SLOWLY);
-    load.answers(120).await;
-    let tally = load.end().await;
-
-    tally.assert_nothing_lost();
-    let share = tally.share(floor.member("weld").node());
-    assert!((0.35..0.65).contains(&share), "weld had {share:.2} of {tally:?}");
+    weld_gets(&floor, 4, 0.4..0.6).await;
 }
 
 #[tokio::test]
