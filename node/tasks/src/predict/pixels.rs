@@ -70,10 +70,10 @@ impl Elements {
         };
         match self.layout {
             Layout::Nchw => {
-                (0..count).for_each(|channel| pixels.iter().for_each(|pixel| push(*pixel, channel)))
+                (0..count).for_each(|channel| pixels.iter().for_each(|pixel| push(*pixel, channel)));
             }
             Layout::Nhwc => {
-                pixels.iter().for_each(|pixel| (0..count).for_each(|channel| push(*pixel, channel)))
+                pixels.iter().for_each(|pixel| (0..count).for_each(|channel| push(*pixel, channel)));
             }
         }
         bytes
