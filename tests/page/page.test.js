@@ -280,7 +280,8 @@ test("the last pictures are seen again by whoever may", async () => {
 test("a long list shows its latest requests first, and all to whoever wants them", async () => {
   const wrong = () => fetch(`${cluster.http("press")}/v2/models/none/infer`, { method: "POST", body: "{}" });
   for (let count = 0; count < 20; count++) assert.equal((await wrong()).status, 404);
-  await page.getByRole("button", { name: /Show all/ }).first().click();
+  // The list of all requests has such a button too, and may get it first.
+  await page.locator("section", { hasText: "Recent errors" }).getByRole("button", { name: /Show all/ }).click();
   await page.getByRole("table", { name: "Recent errors" }).locator("tbody tr").nth(19).waitFor();
 });
 
