@@ -336,7 +336,7 @@ fn list(document: &Value, output: Format) -> Outcome {
     let jobs: Vec<Job> =
         document["results"].as_array().into_iter().flatten().map(read).collect::<Result<_, _>>()?;
     if jobs.is_empty() {
-        output::note("there are no jobs: see `lineside jobs submit --help`");
+        output::note("no jobs found: `lineside jobs submit --help` shows how to submit one");
     } else {
         output::data(table(&jobs))?;
     }
