@@ -294,7 +294,7 @@ impl Collector for Inferences {
                 ConstCounter::new(seconds).encode(family.encode_family(&[("model", model.as_str())])?)?;
             }
         }
-        let help = "Image verdicts, for each model's latest 32 pairs of version and verdict";
+        let help = "Verdicts of images, texts and table rows, for each model's latest 32 pairs of version and verdict";
         let mut family = encoder.encode_descriptor("lineside_verdicts", help, None, MetricType::Counter)?;
         for (name, model) in &known {
             let series = model.verdict_series.lock().unwrap_or_else(PoisonError::into_inner).clone();
