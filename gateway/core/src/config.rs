@@ -12,6 +12,7 @@ use std::{
 };
 
 use lineside_client::Policy;
+use lineside_gateway_upstream::config::RoutingConfig;
 
 use crate::proxies::Network;
 
@@ -146,6 +147,8 @@ pub struct GatewayConfig {
     pub eject_time_max: Duration,
     /// How long a node that is new or back gets less than its share.
     pub slow_start: Duration,
+    /// The tables `[[upstreams]]` and `[[routes]]`.
+    pub routing: RoutingConfig,
 
     // What follows is in no file.
     /// Bodies of requests, tensors made out of their JSON, and answers that are not written yet: all that are held at
@@ -212,6 +215,7 @@ impl Default for GatewayConfig {
             eject_time: Duration::from_secs(2),
             eject_time_max: Duration::from_secs(60),
             slow_start: Duration::from_secs(10),
+            routing: RoutingConfig::default(),
             bodies_bytes_max: 1 << 30,
             first_byte_max: Duration::from_secs(10),
             head_max: Duration::from_secs(10),

@@ -35,8 +35,11 @@ pub mod request_log;
 pub mod response;
 pub mod rfc3339;
 pub mod route;
+pub mod routing;
 pub mod shared;
 pub mod shared_memory;
 pub mod tls;
 pub mod trace;
 pub mod worker_pool;
+
+pub use lineside_gateway_upstream as upstream;

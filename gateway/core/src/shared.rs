@@ -26,6 +26,7 @@ use crate::{
     limit::{Allowances, Client, ClientKey, Limiter, Limits, Overload, RateLimited, Shares, machine_at},
     metrics::{Metrics, RequestCounts},
     recent::Recent,
+    routing::Routing,
     shared_memory::Regions,
     tls::WebTls,
     trace::Tracer,
@@ -65,6 +66,7 @@ pub struct Shared {
     /// The last requests, which the web UI shows.
     pub recent: Recent,
     pub tracer: Tracer,
+    pub routing: Routing,
     pub bodies: Arc<MemoryBudget>,
     /// Memory that programs on this machine share with the gateway.
     pub regions: Arc<Regions>,
@@ -106,6 +108,7 @@ impl Shared {
 
             recent: Recent::default(),
             tracer: Tracer::default(),
+            routing: Routing::new(&config.routing),
             bodies: MemoryBudget::new(config.bodies_bytes_max),
             regions: Arc::default(),
             conversations: Conversations::default(),
@@ -150,6 +153,7 @@ impl Shared {
         let _one_at_a_time = self.reloading.lock().unwrap_or_else(PoisonError::into_inner);
         let limits = Limits::new(&config, Some(&self.limits.load()));
         self.limits.store(Arc::new(limits));
+        self.routing.reload(&config.routing);
         self.config.store(Arc::new(config));
     }
 

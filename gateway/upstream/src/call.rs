@@ -1,0 +1,39 @@
+//! What a call to an upstream carries beside its request, and what comes back.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::HeaderName;
+use lineside_wire::{Fault, ModelVersion, Parameters, TensorHeader};
+use tokio::time::Instant;
+
+/// Counts the gateways that have forwarded a request.
+pub const HOPS: HeaderName = HeaderName::from_static("x-lineside-hops");
+
+/// The circumstances of one call.
+#[derive(Clone, Copy)]
+pub struct Forwarding<'a> {
+    /// The model's name at the upstream.
+    pub model: &'a str,
+    /// For the response, or the first token.
+    pub deadline: Instant,
+    /// The value of [`HOPS`] to send.
+    pub hops: u8,
+    pub traceparent: Option<&'a str>,
+    /// Longest response body, or event of a stream.
+    pub body_bytes_max: usize,
+    /// Takes this many further bytes of the response from the gateway's memory budget.
+    pub reserve: &'a (dyn Fn(usize) -> Result<(), Fault> + Sync),
+}
+
+/// An upstream's response, in the form in which a node would have sent it.
+#[derive(Clone, Debug)]
+pub struct UpstreamReply {
+    /// `None` where the upstream names none, or one that is no number.
+    pub version: Option<ModelVersion>,
+    pub outputs: Vec<TensorHeader>,
+    pub parameters: Parameters,
+    /// Laid out as [`lineside_wire::split_tensors`] expects.
+    pub payload: Bytes,
+    pub took: Duration,
+}

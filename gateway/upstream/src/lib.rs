@@ -1,0 +1,26 @@
+//! Upstreams: servers outside the cluster that answer what the edge cannot.
+//!
+//! ```text
+//! call ─► protocol encodes ─► circuit breaker ─► concurrency limit ─► budget ─► least connections ─► HTTP ─► protocol decodes
+//! ```
+//!
+//! Whether a request may leave, and for which reason, is decided above this crate, by the routes in the gateway's core.
+//!
+//! **Invariant:** a URL comes from the settings only, and the only key that is sent is the upstream's own. No error holds
+//! either.
+
+#![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
+
+pub mod budget;
+mod call;
+pub mod config;
+pub mod conform;
+mod error;
+mod openai;
+pub mod unsure;
+mod upstream;
+
+pub use call::{Forwarding, HOPS, UpstreamReply};
+pub use error::{UpstreamError, UpstreamFailure};
+pub use openai::UpstreamStream;
+pub use upstream::{Upstream, UpstreamStatus};
