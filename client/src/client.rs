@@ -10,7 +10,9 @@ use std::{sync::Arc, time::Duration};
 
 use lineside_certs::Credentials;
 use lineside_mesh::{CloseCode, Destination, Mesh};
-use lineside_wire::{ClusterId, ClusterStatus, Empty, Health, MembersResult, ModelInfo, NodeId, method};
+use lineside_wire::{
+    ClusterId, ClusterStatus, Empty, Health, MembersResult, ModelInfo, ModelsResult, NodeId, method,
+};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{net::ToSocketAddrs, task::JoinSet, time::Instant};
 
@@ -142,13 +144,19 @@ impl Client {
         self.ask(method::CLUSTER_MEMBERS, &Empty {}).await
     }
 
-    /// The models of the cluster, by name and version.
+    /// The models of the cluster, and those that a gateway has routes for, by name and version.
     ///
     /// # Errors
     /// Nobody answered.
     pub async fn models(&self) -> Result<Vec<ModelInfo>, AskError> {
-        // Not by `models.list`: when a node answers in the place of the gateways, it knows its own models only.
-        Ok(Roster::new(self.members().await?).models().to_vec())
+        // Not by `models.list` alone: when a node answers in the place of the gateways, it knows its own models only.
+        let mut models = Roster::new(self.members().await?).models().to_vec();
+        let listed: Result<ModelsResult, _> = self.ask(method::MODELS_LIST, &Empty {}).await;
+        let mut routed = listed.map(|listed| listed.models).unwrap_or_default();
+        routed.retain(|routed| models.iter().all(|model| model.name != routed.name));
+        models.append(&mut routed);
+        models.sort_by(|one, other| (&one.name, one.version).cmp(&(&other.name, other.version)));
+        Ok(models)
     }
 
     /// The cluster in numbers.

@@ -194,7 +194,7 @@ impl<'a> Exchange<'a> {
             origin::check(&head, &shared.config().allowed_origins)?;
         }
         let (caller, job_timeout) = match self.source {
-            Source::Job { caller, timeout } => (caller.clone(), Some(timeout)),
+            Source::Job { caller, timeout } => (caller.clone().with_headers(&head.headers), Some(timeout)),
             Source::Connection(_) if operation.is_public => (shared.anybody(origin, &head.headers), None),
             Source::Connection(_) => (shared.caller(origin, &head.headers)?, None),
         };
@@ -232,10 +232,10 @@ impl<'a> Exchange<'a> {
         if !self.works || outcome.as_ref().is_ok_and(|answer| answer.node.is_none()) {
             return;
         }
-        let Gateway { cluster, shared, .. } = &***self.shard;
+        let shared = &self.shard.shared;
         if let Some(model) = self.state.model.get() {
             let status = outcome.as_ref().map_or_else(|rejection| rejection.status, |answer| answer.status);
-            let exists = || cluster.models().iter().any(|known| known.name.as_str() == model);
+            let exists = || self.shard.models_for(model).iter().any(|known| known.name.as_str() == model);
             shared.metrics.responded(model, self.route, status.as_u16(), exists);
         }
         shared.note(outcome.is_ok(), self.span.as_ref(), || self.record(outcome));
@@ -243,19 +243,19 @@ impl<'a> Exchange<'a> {
 
     /// What became of it, for those who look for it later.
     fn record(&self, outcome: &Result<HttpResponse, Rejection>) -> Record {
-        let flight = outcome.as_ref().map_or_else(Rejection::flight, |answer| answer.flight);
+        let flight = outcome.as_ref().map_or_else(Rejection::flight, |answer| answer.flight.clone());
         let ended =
             outcome.as_ref().map_or_else(RequestOutcome::from, |answer| RequestOutcome::well(answer.status));
         let id = self.state.id.to_str().unwrap_or_default().to_owned();
         let model = self.state.model.get().cloned();
-        Record::new(&self.shard.shared, (id, self.route, self.state.arrived), model, flight, &ended)
+        Record::new(&self.shard.shared, (id, self.route, self.state.arrived), model, flight.as_ref(), &ended)
     }
 
     /// Writes the head of the answer, and counts it.
     fn finish(mut self, outcome: Result<HttpResponse, Rejection>) -> Response<OutBody> {
         self.finished = true;
         let (flight, mut response) = match outcome {
-            Ok(answer) => (answer.flight, answer.into_response()),
+            Ok(answer) => (self.explains.then(|| answer.flight.clone()).flatten(), answer.into_response()),
             Err(rejection) => (rejection.flight(), self.refused(rejection)),
         };
         let status = response.status();
@@ -269,7 +269,7 @@ impl<'a> Exchange<'a> {
             explain::write(
                 headers,
                 self.state.id.to_str().unwrap_or_default(),
-                flight,
+                flight.as_ref(),
                 self.state.arrived.elapsed(),
             );
         }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, StreamExt, stream::FuturesUnordered};
-use lineside_gateway_core::{cluster::Cluster, config::GatewayConfig, shared::Shared, trace};
+use lineside_gateway_core::{cluster::Cluster, config::GatewayConfig, routing, shared::Shared, trace};
 use lineside_gateway_jobs as jobs;
 use lineside_gateway_jobs::Jobs;
 use lineside_gateway_rpc::{
@@ -225,10 +225,11 @@ fn run_shard(
         let is_first = shard == 0;
         let shard = Shard::new(cluster, services, leaving);
         tokio::select! {
-            () = accept::serve(listeners, Arc::clone(&shard), is_first) => {}
-            () = feed::run(&shard), if is_first => {}
-            () = trace::otlp::run(&shard), if is_first => {}
-        }
+                   () = accept::serve(listeners, Arc::clone(&shard), is_first) => {}
+                   () = feed::run(&shard), if is_first => {}
+        () = routing::run(&shard.shared.routing), if is_first => {}
+                   () = trace::otlp::run(&shard), if is_first => {}
+               }
         Ok(())
     })
 }

@@ -112,6 +112,7 @@ fn list(name: Option<ModelName>, verbose: bool, connect: ConnectArgs, output: Fo
         let list = members(client).await?;
         let placement = name.as_ref().map(|name| copies::placement(&list.members, name)).unwrap_or_default();
         let mut models = list::models_of(&Roster::new(list));
+        list::add_routed(&mut models, client.models().await.unwrap_or_default());
         if let Some(name) = &name {
             models.retain(|model| model.is_called(name));
             if models.is_empty() {

@@ -69,14 +69,13 @@ pub(crate) async fn answer(
     let head = Head { id, model: model.name.as_str().to_owned(), version: model.version };
     let text = inference.generate(request).await?;
     drop((body, room));
-    let node = Some(text.node());
-    let attempts = Some(text.attempts());
+    let flight = text.flight();
     let answer = if is_stream {
         HttpResponse::events(stream::unfold(Some((head, text)), next))
     } else {
         HttpResponse::text(StatusCode::OK, "application/json", head.json(&text.whole().await?.text))
     };
-    Ok(HttpResponse { node, attempts, ..answer })
+    Ok(answer.by(flight))
 }
 
 /// Reads the fields; options stand beside the text or among the parameters.

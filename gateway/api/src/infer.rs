@@ -8,9 +8,8 @@ use lineside_gateway_core::{
     body::{Pieces, Reservation, detached},
     encoding,
     errors::{Rejection, unknown_model},
-    explain::Flight,
     headers,
-    inference::Inference,
+    inference::{Inference, Inferred},
     models,
     request_context::RequestContext,
     response::{HttpResponse, event},
@@ -92,16 +91,15 @@ async fn run(
     let outcome = inference.infer(request).await;
     // The request is no longer held, so the answer may take its room.
     drop(room);
-    let (reply, mut room) = outcome?;
+    let Inferred { reply, mut room, flight } = outcome?;
     let node = reply.report.node;
     let attempts = reply.report.attempts;
     let json_bytes = if form.is_binary() { 0 } else { reply.payload.len().saturating_mul(oip::JSON_TIMES) };
-    let flight = Some(Flight::from(&reply.report));
 
     let write = move || (written(reply, id.as_deref(), &form, &mut room), room);
     let (written, room) = worker_pool::run(json_bytes, write).await;
     let answer = written.map_err(|fault| Rejection::from(fault).by_node(node, attempts))?;
-    Ok(HttpResponse { node: Some(node), attempts: Some(attempts), flight, ..answer.holding(room) })
+    Ok(answer.holding(room).by(flight))
 }
 
 /// The answer in its form. What was written has room.
@@ -166,7 +164,7 @@ async fn read(
     let (request, json) = parsed?;
     if request.is_err() {
         // As Triton has it: whether there is such a model comes before what is wrong with the body.
-        models::find(&ctx.cluster().models(), &target.model, target.version.as_deref())?;
+        models::find(&ctx.gateway.models(), &target.model, target.version.as_deref())?;
     }
     Ok(request.map_err(|fault| encoding::or_encoding(&json, fault))?)
 }

@@ -42,6 +42,8 @@ pub async fn answer(ctx: &mut RequestContext<'_>, target: &Target<'_>) -> Result
     let query = ctx.head.uri.query().unwrap_or_default();
     let mut parameters = Parameters::new();
     let only_verdict = wants_verdict(&ctx.head.headers, query);
+    let is_local_only =
+        pairs(query).any(|(name, value)| name == "local_only" && !matches!(value, "0" | "false"));
     for (name, value) in pairs(query) {
         // Others are not for the model: `explain`, `verdict`.
         if let Some(value) = parameter(name, value) {
@@ -54,7 +56,8 @@ pub async fn answer(ctx: &mut RequestContext<'_>, target: &Target<'_>) -> Result
         .then(|| (ctx.state.id.to_str().unwrap_or_default().to_owned(), ctx.head.uri.path().to_owned()));
     let (mut body, room) = ctx.body().await?;
 
-    let inference = ctx.inference()?;
+    let mut inference = ctx.inference()?;
+    inference.envelope.is_local_only = is_local_only;
     let model = inference.task_model(&target.model, target.version.as_deref(), TaskRoute::Predict)?;
     if media::essence(&content_type) == "multipart/form-data" {
         let part = input_part(&body, &content_type, &mut parameters)?;

@@ -22,6 +22,7 @@ use crate::{
     limit::{ClientKey, machine_at},
     metrics::Reason,
     proxies,
+    routing::Egress,
     shared::Shared,
 };
 pub use login::LOGIN_LIFETIME;
@@ -75,6 +76,8 @@ pub struct Caller {
     pub charged: ClientKey,
     /// Whether it calls over QUIC: `model_control` is about HTTP and gRPC.
     pub(crate) is_peer: bool,
+    /// What its request says about leaving the cluster.
+    egress: Egress,
 }
 
 /// Who vouches for a caller.
@@ -200,7 +203,8 @@ impl Shared {
     pub fn caller(&self, origin: &Origin, headers: &HeaderMap) -> Result<Caller, Rejection> {
         let config = self.config();
         let address = proxies::client(origin.address, headers, &config.trusted_proxies);
-        let caller = |who, charged| Ok(Caller { address, who, charged, is_peer: false });
+        let caller =
+            |who, charged| Ok(Caller { address, who, charged, is_peer: false, egress: Egress::of(headers) });
         if let Some(peer) = &origin.certificate {
             return caller(Who::Certificate(Arc::clone(peer)), ClientKey::Peer(peer.node));
         }
@@ -230,13 +234,19 @@ impl Shared {
     pub fn anybody(&self, origin: &Origin, headers: &HeaderMap) -> Caller {
         let address = proxies::client(origin.address, headers, &self.config().trusted_proxies);
         let charged = ClientKey::Address(machine_at(address));
-        Caller { address, who: Who::Anonymous, charged, is_peer: false }
+        Caller { address, who: Who::Anonymous, charged, is_peer: false, egress: Egress::of(headers) }
     }
 
     /// Who calls over QUIC.
     pub fn peer(&self, peer: &Arc<PeerIdentity>, address: IpAddr) -> Caller {
         let charged = ClientKey::Peer(peer.node);
-        Caller { address, who: Who::Certificate(Arc::clone(peer)), charged, is_peer: true }
+        Caller {
+            address,
+            who: Who::Certificate(Arc::clone(peer)),
+            charged,
+            is_peer: true,
+            egress: Egress::default(),
+        }
     }
 
     /// Which key draws a call to one node: its own, else its client where that is set. Every gateway has the same word for a

@@ -297,6 +297,15 @@ pub struct Sessions {
     pub free: usize,
 }
 
+impl Sessions {
+    /// Those that jobs may take. The last free one is for whoever calls live; where there is only one, a job has it while
+    /// nobody wants it.
+    #[must_use]
+    pub fn spare(self) -> usize {
+        self.free.saturating_sub(usize::from(self.all > 1))
+    }
+}
+
 /// What an operator decides about a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {

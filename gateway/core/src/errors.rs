@@ -311,10 +311,7 @@ mod tests {
     fn an_unknown_model_is_told_in_the_words_that_clients_look_for() {
         let model: ModelName = "weld".parse().expect("a model name");
         let error = CallError::UnknownModel { model };
-        let rejection = Rejection::from(crate::inference::InferenceError::of_call(
-            &error,
-            call_fault(&error, Arc::default),
-        ));
+        let rejection = Rejection::from(call_fault(&error, Arc::default));
         assert_eq!(rejection.status, StatusCode::NOT_FOUND);
         assert!(rejection.message.starts_with(UNKNOWN_MODEL));
         assert!(unknown_model("weld", Some("3")).message.starts_with(UNKNOWN_MODEL));

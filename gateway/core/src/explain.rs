@@ -2,11 +2,13 @@
 //!
 //! It is a header, so that every form of answer can carry it, errors too.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use lineside_wire::{NodeId, RunReport};
 use serde::Serialize;
+
+use crate::routing::Source;
 
 /// Asks for the record; `?explain` in the path does the same.
 const EXPLAIN: HeaderName = HeaderName::from_static("x-explain");
@@ -17,7 +19,7 @@ const RATELIMIT: HeaderName = HeaderName::from_static("ratelimit");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 
 /// One inference, from the gateway's side.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Flight {
     /// The node that answered, or of the last try.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -26,19 +28,26 @@ pub struct Flight {
     pub queue_us: u64,
     pub run_us: u64,
     batch: u32,
+    /// Who answered, if the model has a route.
+    #[serde(flatten)]
+    pub source: Option<Arc<Source>>,
 }
 
 impl From<&RunReport> for Flight {
     fn from(report: &RunReport) -> Self {
         let RunReport { node, attempts, queue_us, run_us, batch, .. } = *report;
-        Self { node: Some(node), attempts, queue_us, run_us, batch }
+        Self { node: Some(node), attempts, queue_us, run_us, batch, source: None }
     }
 }
 
 impl Flight {
     /// One that brought no answer.
     pub const fn failed(node: Option<NodeId>, attempts: u8) -> Self {
-        Self { node, attempts, queue_us: 0, run_us: 0, batch: 0 }
+        Self { node, attempts, queue_us: 0, run_us: 0, batch: 0, source: None }
+    }
+
+    pub(crate) fn with_source(self, source: Option<Arc<Source>>) -> Self {
+        Self { source, ..self }
     }
 }
 
@@ -48,7 +57,7 @@ struct Record<'a> {
     request_id: &'a str,
     total_us: u128,
     #[serde(skip_serializing_if = "Option::is_none")]
-    flight: Option<Flight>,
+    flight: Option<&'a Flight>,
     /// The limits as the header `RateLimit` tells them, where there are any.
     #[serde(skip_serializing_if = "Option::is_none")]
     limits: Option<&'a str>,
@@ -68,7 +77,7 @@ pub fn is_asked(headers: &HeaderMap, uri: &Uri) -> bool {
 }
 
 /// Writes the record into the head of an answer, which is complete but for it.
-pub fn write(headers: &mut HeaderMap, request_id: &str, flight: Option<Flight>, total: Duration) {
+pub fn write(headers: &mut HeaderMap, request_id: &str, flight: Option<&Flight>, total: Duration) {
     let limits = headers.get(RATELIMIT).and_then(|limits| limits.to_str().ok());
     let record = Record { request_id, total_us: total.as_micros(), flight, limits };
     let json = serde_json::to_string(&record).expect("numbers and ids are JSON");
@@ -118,7 +127,7 @@ mod tests {
         let load = LoadReport::default();
         let report = RunReport { node, load, queue_us: 40, run_us: 1_500, attempts: 2, batch: 3 };
         let mut headers = HeaderMap::from_iter([(RATELIMIT, HeaderValue::from_static("\"client\";r=4;t=1"))]);
-        write(&mut headers, "part-7", Some((&report).into()), Duration::from_micros(2_000));
+        write(&mut headers, "part-7", Some(&(&report).into()), Duration::from_micros(2_000));
         let record: serde_json::Value =
             serde_json::from_slice(headers[FLIGHT].as_bytes()).expect("the record is JSON");
         assert_eq!(record["request_id"], "part-7");

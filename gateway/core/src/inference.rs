@@ -1,7 +1,7 @@
 //! The inference service: the one way from a protocol to a model.
 //!
 //! ```text
-//! protocol ─► Envelope + request ─► permission ─► model ─► rate limit ─► permit ─► context, deadline ─► Cluster
+//! protocol ─► Envelope + request ─► permission ─► model ─► rate limit ─► permit ─► deadline ─► Cluster ─► route
 //! ```
 //!
 //! A protocol decodes its request, names the caller, and encodes what comes back. Everything between happens here, in one
@@ -10,12 +10,15 @@
 mod conversation;
 mod generation;
 mod options;
+mod routed;
 mod task;
 
 use std::{sync::Arc, time::Duration};
 
 use lineside_client::{CallError, InferCall, InferReply};
-use lineside_wire::{CallContext, Executed, Fault, FaultCode, InferParams, NodeId, PayloadBuilder};
+use lineside_wire::{
+    CallContext, Executed, Fault, FaultCode, InferParams, ModelName, NodeId, PayloadBuilder,
+};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
@@ -27,9 +30,11 @@ use crate::{
     limit::{Allowances, RateLimited},
     metrics::Outcome,
     request_context::RequestState,
+    routing::escalation::Escalation,
     shared::{GRACE, Permit, Shared, has_run, shorter, spread},
 };
 pub(crate) use conversation::Conversations;
+pub(crate) use generation::start_on_cluster;
 pub use generation::{FinishedGeneration, Generation, GenerationRequest, Generations, LanguageModel};
 pub use options::{GenerationOptions, Prompt, Stops};
 pub use task::{TaskBody, TaskInput, TaskModel, TaskResponse, TaskRoute};
@@ -54,6 +59,10 @@ pub struct Envelope {
     pub is_model_paid: bool,
     /// Whether the protocol holds a permit for the request already, to bound the work of decoding it.
     pub has_permit: bool,
+    /// Whether the body forbids upstreams, outside the parameters of tensors.
+    pub is_local_only: bool,
+    /// Set when a job runs that asks a target about an unsure prediction.
+    pub escalation: Option<Box<Escalation>>,
 }
 
 impl Envelope {
@@ -69,6 +78,8 @@ impl Envelope {
             unpaid_bytes: 0,
             is_model_paid: false,
             has_permit: false,
+            is_local_only: false,
+            escalation: None,
         }
     }
 
@@ -111,11 +122,31 @@ pub struct InferenceError {
     limit: Option<&'static str>,
     /// The last node and the number of attempts, if the cluster was called.
     call: Option<(Option<NodeId>, u8)>,
+    /// Whether the failure shows that the cluster has the model. A name that it does not have never becomes a label.
+    is_known: bool,
+    /// Whether the model answered, and the gateway had no memory for the response. No target can help then.
+    is_out_of_memory: bool,
+}
+
+/// The response to tensors.
+pub struct Inferred {
+    pub reply: InferReply,
+    /// Covers the reply's tensors.
+    pub room: Reservation,
+    pub flight: Flight,
 }
 
 impl InferenceError {
-    pub(crate) fn of_call(error: &CallError, fault: Fault) -> Self {
-        Self { fault, limit: None, call: Some((error.node(), error.attempts())) }
+    fn of_call(gateway: &Gateway, error: &CallError) -> Self {
+        let call = Some((error.node(), error.attempts()));
+        Self { call, is_known: is_known(error), ..failure(gateway, error).into() }
+    }
+
+    /// Counts it for `model`.
+    fn count(&self, shared: &Shared, model: &ModelName, has_route: bool) {
+        let outcome = Outcome::Failed(self.fault.code, self.call.map_or(0, |(_, attempts)| attempts));
+        shared.metrics.inferred((self.is_known || has_route).then_some(model), outcome);
+        tracing::debug!(%model, code = self.fault.code.name(), error = self.fault.message, "an inference failed");
     }
 
     /// Returns the attempts, or `None` if the gateway rejected the request itself.
@@ -126,18 +157,18 @@ impl InferenceError {
 
 impl From<Fault> for InferenceError {
     fn from(fault: Fault) -> Self {
-        Self { fault, limit: None, call: None }
+        Self { fault, limit: None, call: None, is_known: false, is_out_of_memory: false }
     }
 }
 
 impl From<RateLimited> for InferenceError {
     fn from(limited: RateLimited) -> Self {
-        Self { fault: limited.into(), limit: Some(limited.limit.name()), call: None }
+        Self { limit: Some(limited.limit.name()), ..Fault::from(limited).into() }
     }
 }
 
 impl From<InferenceError> for Rejection {
-    fn from(InferenceError { fault, limit, call }: InferenceError) -> Self {
+    fn from(InferenceError { fault, limit, call, .. }: InferenceError) -> Self {
         let (node, attempts) = call.unwrap_or_default();
         let mut rejection = Self::from(fault);
         (rejection.limit, rejection.node, rejection.attempts) =
@@ -170,14 +201,11 @@ impl<'a> Inference<'a> {
         Self { state: Some(state), ..self }
     }
 
-    /// Runs a model on tensors. The reservation covers the response's tensors.
+    /// Runs a model on tensors.
     ///
     /// # Errors
     /// The gateway rejects the request, or the call fails.
-    pub async fn infer(
-        mut self,
-        request: TensorRequest,
-    ) -> Result<(InferReply, Reservation), InferenceError> {
+    pub async fn infer(mut self, request: TensorRequest) -> Result<Inferred, InferenceError> {
         let model = request.params.model.as_str();
         self.authorize(Some(model))?;
         self.charge(model, 1)?;
@@ -211,9 +239,9 @@ impl<'a> Inference<'a> {
         context
     }
 
-    /// Calls the cluster under a permit, and counts the outcome.
-    async fn call(mut self, request: TensorRequest) -> Result<(InferReply, Reservation), InferenceError> {
-        let Gateway { cluster, shared, .. } = &**self.gateway;
+    /// Calls the cluster and the model's route under a permit, and counts the outcome.
+    async fn call(mut self, request: TensorRequest) -> Result<Inferred, InferenceError> {
+        let shared = &self.gateway.shared;
         let _permit = permit(shared, self.caller, self.envelope.has_permit)?;
         let TensorRequest { params, payload, timeout, priority, session, affinity } = request;
         let mut context = self.context(affinity);
@@ -223,43 +251,60 @@ impl<'a> Inference<'a> {
         context.session = session.or(context.session);
         let deadline = self.envelope.deadline(shared, timeout);
         let model = params.model.clone();
-        let span = shared.trace_call(model.as_str(), &mut context);
         let begun = Instant::now();
         let _pending = shared.metrics.pending(&model);
-        // The pool keeps the deadline. The grace only makes sure that no bug there holds a client for ever.
-        let reply =
-            timeout_at(deadline + GRACE, cluster.infer(InferCall { params, payload, deadline, context }));
-        match reply.await.unwrap_or(Err(CallError::Late { attempts: 0, executed: Executed::Maybe })) {
-            Ok(reply) => {
-                let report = &reply.report;
-                if let Some(span) = span {
-                    shared.traced_answer(span, report);
-                }
-                match shared.bodies.reserve(reply.payload.len()).map_err(has_run) {
-                    Ok(room) => {
-                        shared.metrics.inferred(Some(&model), Outcome::Answered(report, begun.elapsed()));
-                        Ok((reply, room))
-                    }
-                    Err(fault) => {
-                        shared.metrics.inferred(Some(&model), Outcome::Failed(fault.code, report.attempts));
-                        Err(InferenceError {
-                            fault,
-                            limit: None,
-                            call: Some((Some(report.node), report.attempts)),
-                        })
-                    }
-                }
+        let call = InferCall { params, payload, deadline, context };
+        let route = shared.routing.route(model.as_str());
+        let outcome = match (&route, &self.envelope.escalation) {
+            (None, None) => {
+                infer_on_cluster(self.gateway, call).await.map(|(reply, room)| (reply, room, None))
             }
-            Err(error) => {
-                let fault = failure(self.gateway, &error);
-                if let Some(span) = span {
-                    shared.traced_failure(span, &error, &fault);
-                }
-                let outcome = Outcome::Failed(fault.code, error.attempts());
-                shared.metrics.inferred(is_known(&error).then_some(&model), outcome);
-                tracing::debug!(%model, code = fault.code.name(), %error, "an inference failed");
-                Err(InferenceError::of_call(&error, fault))
+            (None, Some(escalation)) => return Err(escalation.without_route().into()),
+            (Some(route), _) => {
+                self.call_routed(route, call).await.map(|(reply, room, source)| (reply, room, Some(source)))
             }
+        };
+        let (mut reply, room, source) =
+            outcome.inspect_err(|error| error.count(shared, &model, route.is_some()))?;
+        shared.metrics.inferred(Some(&model), Outcome::Answered(&reply.report, begun.elapsed()));
+        if let Some(source) = &source {
+            source.write(&mut reply.result.parameters);
+        }
+        let flight = Flight::from(&reply.report).with_source(source);
+        Ok(Inferred { reply, room, flight })
+    }
+}
+
+/// Runs a call on the cluster's nodes, traces it, and reserves memory for its response.
+pub(crate) async fn infer_on_cluster(
+    gateway: &Gateway,
+    mut call: InferCall,
+) -> Result<(InferReply, Reservation), InferenceError> {
+    let Gateway { cluster, shared, .. } = gateway;
+    let span = shared.trace_call(call.params.model.as_str(), &mut call.context);
+    // The pool keeps the deadline. The grace only makes sure that no bug there holds a client for ever.
+    let reply = timeout_at(call.deadline + GRACE, cluster.infer(call));
+    match reply.await.unwrap_or(Err(CallError::Late { attempts: 0, executed: Executed::Maybe })) {
+        Ok(reply) => {
+            if let Some(span) = span {
+                shared.traced_answer(span, &reply.report);
+            }
+            match shared.bodies.reserve(reply.payload.len()) {
+                Ok(room) => Ok((reply, room)),
+                Err(fault) => Err(InferenceError {
+                    call: Some((Some(reply.report.node), reply.report.attempts)),
+                    is_known: true,
+                    is_out_of_memory: true,
+                    ..has_run(fault).into()
+                }),
+            }
+        }
+        Err(error) => {
+            let failed = InferenceError::of_call(gateway, &error);
+            if let Some(span) = span {
+                shared.traced_failure(span, &error, &failed.fault);
+            }
+            Err(failed)
         }
     }
 }
@@ -276,7 +321,6 @@ fn failure(Gateway { cluster, .. }: &Gateway, error: &CallError) -> Fault {
     fault
 }
 
-/// Whether a failure shows that the cluster has the model. A name that it does not have never becomes a label.
 fn is_known(error: &CallError) -> bool {
     match error {
         CallError::UnknownModel { .. } | CallError::UnknownVersion { .. } => false,

@@ -13,6 +13,7 @@ use crate::{
     auth::Caller,
     cluster::Cluster,
     errors::{invalid, unknown_model, unknown_version},
+    gateway::Gateway,
 };
 
 /// The version that a client means: the one it names, else the latest that is ready, else the latest.
@@ -139,19 +140,19 @@ pub fn not_ready(model: &ModelInfo) -> Fault {
 /// The models of all nodes, where the one that is meant has its whole description: a node is asked for what the member list
 /// had to leave out.
 pub async fn described(
-    cluster: &dyn Cluster,
+    gateway: &Gateway,
     name: &str,
     version: Option<&str>,
     deadline: Instant,
 ) -> Arc<[ModelInfo]> {
-    let models = cluster.models();
+    let models = gateway.models_for(name);
     let Ok(meant) = find(&models, name, version) else { return models };
     // Whatever takes requests gives something.
     if !takes_requests(meant) || !meant.inputs.is_empty() || !meant.outputs.is_empty() {
         return models;
     }
     let params = ModelParams { model: meant.name.clone(), version: Some(meant.version) };
-    let Ok(Some(told)) = timeout_at(deadline, cluster.describe(params, deadline)).await else {
+    let Ok(Some(told)) = timeout_at(deadline, gateway.cluster.describe(params, deadline)).await else {
         return models;
     };
     let is_meant = |model: &ModelInfo| (&model.name, model.version) == (&told.name, told.version);

@@ -5,7 +5,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
 };
@@ -15,7 +15,7 @@ use lineside_wire::NodeId;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::{explain::Flight, request_log::RequestOutcome, shared::Shared};
+use crate::{explain::Flight, request_log::RequestOutcome, routing::Source, shared::Shared};
 
 /// Requests of each list: as many as somebody reads.
 const RECORDS_MAX: usize = 100;
@@ -44,6 +44,9 @@ pub struct Record {
     pub model: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<NodeId>,
+    /// Who answered, if the model has a route.
+    #[serde(flatten)]
+    pub source: Option<Arc<Source>>,
     pub attempts: u8,
     pub queue_us: u64,
     pub run_us: u64,
@@ -64,7 +67,7 @@ impl Record {
         shared: &Shared,
         (id, route, arrived): (String, &'static str, Instant),
         model: Option<String>,
-        flight: Option<Flight>,
+        flight: Option<&Flight>,
         ended: &RequestOutcome<'_>,
     ) -> Self {
         Self {
@@ -74,6 +77,7 @@ impl Record {
             route,
             model,
             node: flight.and_then(|flight| flight.node),
+            source: flight.and_then(|flight| flight.source.clone()),
             attempts: flight.map_or(0, |flight| flight.attempts),
             queue_us: flight.map_or(0, |flight| flight.queue_us),
             run_us: flight.map_or(0, |flight| flight.run_us),

@@ -22,6 +22,7 @@ use crate::{
     limit::Allowances,
     models,
     route::Target,
+    routing::escalation::Escalation,
     shared::{Permit, Shared},
     shared_memory::Access,
 };
@@ -64,7 +65,7 @@ impl<'a> RequestContext<'a> {
 
     /// The models of the cluster, of which this one has its whole description.
     pub async fn described(&self, target: &Target<'_>) -> Arc<[ModelInfo]> {
-        models::described(self.cluster(), &target.model, target.version.as_deref(), self.deadline(None)).await
+        models::described(self.gateway, &target.model, target.version.as_deref(), self.deadline(None)).await
     }
 
     pub fn shared(&self) -> &Arc<Shared> {
@@ -109,6 +110,7 @@ impl<'a> RequestContext<'a> {
             context: CallContext { traceparent, affinity, ..CallContext::default() },
             job_timeout: self.job_timeout,
             is_model_paid: self.is_model_paid,
+            escalation: self.job_timeout.and_then(|_| Escalation::of(&self.head.headers)).map(Box::new),
             ..Envelope::new(self.state.arrived, self.timeout)
         })
     }

@@ -75,7 +75,8 @@ impl LoggedRequest {
         let is_cancelled = ended.status == CLIENT_GONE || ended.code == Some(FaultCode::Cancelled.name());
         let Some(model) = self.model.as_deref().filter(|_| !is_cancelled) else { return };
         // Only a model that exists is routed to a node.
-        let exists = || ended.status < 400 || self.flight.is_some_and(|flight| flight.node.is_some());
+        let exists =
+            || ended.status < 400 || self.flight.as_ref().is_some_and(|flight| flight.node.is_some());
         shared.metrics.responded(model, self.route, ended.status, exists);
     }
 
@@ -84,7 +85,7 @@ impl LoggedRequest {
         self.count(shared, ended);
         let Self { id, route, arrived, model, flight, span } = self;
         shared.note(ended.status < 400, span.as_ref(), || {
-            Record::new(shared, (id, route, arrived), model, flight, ended)
+            Record::new(shared, (id, route, arrived), model, flight.as_ref(), ended)
         });
     }
 

@@ -108,6 +108,11 @@ impl HttpResponse {
         Self { body, ..self }
     }
 
+    /// The same, with headers that name who did the work.
+    pub fn by(self, flight: Flight) -> Self {
+        Self { node: flight.node, attempts: Some(flight.attempts), flight: Some(flight), ..self }
+    }
+
     pub fn into_response(self) -> Response<OutBody> {
         let mut headers = HeaderMap::with_capacity(HEADERS);
         if !self.content_type.is_empty() && self.status != StatusCode::NO_CONTENT {
@@ -124,6 +129,9 @@ impl HttpResponse {
             Some(1) => drop(headers.insert(ATTEMPTS, HeaderValue::from_static("1"))),
             Some(attempts) => drop(headers.insert(ATTEMPTS, u64::from(attempts).into())),
             None => {}
+        }
+        if let Some(source) = self.flight.and_then(|flight| flight.source) {
+            source.headers(|name, value| drop(headers.insert(name, value)));
         }
         headers.extend(self.headers);
         let mut response = Response::new(self.body);

@@ -1,73 +1,94 @@
-//! Routes.
+//! Routes: where the requests for a model go when the edge cannot answer them, or is unsure.
+//!
+//! ```text
+//! edge fails ─► fallback: which target next ─► attempt: call it, check its response ─► the caller, with a Source
+//! edge is unsure ─► escalation ──────────────────┘ now, or as a job
+//! ```
+//!
+//! The inference service drives this. A model without a route never gets here, so nothing of it can leave the cluster.
 
-use std::{sync::Arc, time::Duration};
+mod attempt;
+mod catalog;
+mod check;
+mod egress;
+pub(crate) mod escalation;
+mod fallback;
+mod source;
+mod table;
 
-use lineside_gateway_upstream::{
-    Upstream,
-    budget::Budgets,
-    config::{Reason, RoutingConfig, TargetConfig},
-};
-use lineside_wire::ModelName;
-use tokio::time::Instant;
+use std::sync::{Arc, OnceLock, Weak};
+
+use arc_swap::ArcSwap;
+use lineside_gateway_upstream::{Upstream, budget::Budgets, config::RoutingConfig};
+use lineside_jobs::JobStore;
+use lineside_wire::NodeId;
+use tokio::sync::Notify;
 
 use crate::cluster::Cluster;
+pub(crate) use attempt::{Attempt, TokenStream};
+pub use catalog::run;
+pub use check::{TargetCheck, check};
+pub use egress::Egress;
+pub(crate) use fallback::{Fallback, Miss};
+pub use source::Source;
+use table::RouteTable;
+pub(crate) use table::{Route, Target};
+pub use table::{RouteStatus, TargetStatus};
 
+/// The upstreams and routes of one gateway.
 pub struct Routing {
+    table: ArcSwap<RouteTable>,
+    reloaded: Notify,
     pub budgets: Arc<Budgets>,
-}
-
-/// A route's counts since the start.
-pub struct RouteStatus {
-    pub model: ModelName,
-    /// Requests for the model, whoever answered.
-    pub requests: u64,
-    pub targets: Vec<TargetStatus>,
-}
-
-/// A target's counts since the start.
-pub struct TargetStatus {
-    pub config: TargetConfig,
-    /// Responses that it gave, for each of [`Reason::ALL`].
-    pub answered: [(Reason, u64); 6],
-    /// Attempts without a usable response.
-    pub failed: u64,
-    /// Predictions that were compared with the edge's, and those of them that disagreed.
-    pub compared: u64,
-    pub disagreed: u64,
-    /// What keeps it from answering, beside its upstream's problem.
-    pub problem: Option<String>,
-}
-
-/// The result of a test request to a target.
-pub struct TargetCheck {
-    pub model: ModelName,
-    pub target: TargetConfig,
-    pub took: Duration,
-    /// What was sent and came back, or what is wrong.
-    pub outcome: Result<String, String>,
+    /// Takes the predictions that a target is asked for afterwards.
+    jobs: OnceLock<Weak<dyn JobStore>>,
+    own_id: OnceLock<NodeId>,
 }
 
 impl Routing {
-    pub(crate) fn new(_config: &RoutingConfig) -> Self {
-        Self { budgets: Arc::default() }
+    pub(crate) fn new(config: &RoutingConfig) -> Self {
+        let budgets = Arc::<Budgets>::default();
+        Self {
+            table: ArcSwap::from_pointee(RouteTable::default().next(config, &budgets)),
+            reloaded: Notify::new(),
+            budgets,
+            jobs: OnceLock::new(),
+            own_id: OnceLock::new(),
+        }
     }
 
-    pub(crate) fn reload(&self, _config: &RoutingConfig) {}
+    /// Puts other settings in force. Requests in flight finish under the old ones.
+    pub(crate) fn reload(&self, config: &RoutingConfig) {
+        self.table.store(Arc::new(self.table.load().next(config, &self.budgets)));
+        self.reloaded.notify_one();
+    }
+
+    /// Names the store for the jobs of `unsure_mode = "job"`. A second call changes nothing.
+    pub fn set_jobs(&self, store: &Arc<dyn JobStore>) {
+        self.jobs.get_or_init(|| Arc::downgrade(store));
+    }
 
     pub fn upstreams(&self) -> Vec<Arc<Upstream>> {
-        Vec::new()
+        self.table.load().upstreams.clone()
     }
 
-    pub fn status(&self, _cluster: &dyn Cluster) -> Vec<RouteStatus> {
-        Vec::new()
+    /// Returns the counts and problems of all routes, by model.
+    pub fn status(&self, cluster: &dyn Cluster) -> Vec<RouteStatus> {
+        let (models, has_jobs) = (cluster.models(), self.jobs.get().is_some());
+        self.table.load().routes.values().map(|route| route.status(&models, has_jobs)).collect()
     }
-}
 
-/// Sends a test request with made-up input to each target of this upstream, or of all.
-pub async fn check(
-    _gateway: &crate::gateway::Gateway,
-    _upstream: Option<&str>,
-    _deadline: Instant,
-) -> Vec<TargetCheck> {
-    Vec::new()
+    /// Whether a route answers for this model while no node serves it.
+    pub fn covers(&self, model: &str) -> bool {
+        self.route(model).is_some_and(|route| route.stand_ins().next().is_some())
+    }
+
+    pub(crate) fn route(&self, model: &str) -> Option<Arc<Route>> {
+        self.table.load().routes.get(model).cloned()
+    }
+
+    /// This member, which responses name in place of a node when an upstream did the work.
+    fn own_id(&self, cluster: &dyn Cluster) -> NodeId {
+        *self.own_id.get_or_init(|| cluster.status().answered_by)
+    }
 }

@@ -180,7 +180,9 @@ impl Shared {
             }
             Who::Anonymous | Who::Certificate(_) | Who::Internal { .. } => None,
         };
-        let known = |name: &str| cluster.models().iter().any(|model| model.name.as_str() == name);
+        let known = |name: &str| {
+            cluster.models().iter().any(|model| model.name.as_str() == name) || self.routing.covers(name)
+        };
         let model = |name: &str, has: &dyn Fn(ClientKey) -> bool| {
             let key = ClientKey::Model(self.names.hash_one(name));
             if has(key) || known(name) { key } else { ClientKey::OtherModels }

@@ -23,6 +23,7 @@ use std::{
 };
 
 use lineside_client::CallError;
+use lineside_gateway_upstream::UpstreamError;
 use lineside_wire::{CallContext, Fault, NodeId, RunReport};
 use tokio::{sync::mpsc, time::Instant};
 
@@ -200,6 +201,12 @@ impl Shared {
             ("http.response.status_code", Attribute::Number(record.status.into())),
         ];
         attributes.extend(record.model.clone().map(|model| (MODEL, Attribute::Text(model))));
+        if let Some(source) = &record.source {
+            attributes.push(("lineside.source", Attribute::Text(source.name.clone())));
+            attributes.extend(
+                source.reason.map(|reason| ("lineside.reason", Attribute::Text(reason.name().to_owned()))),
+            );
+        }
         let failed = || {
             let message = record.message.clone().filter(|_| record.status >= 500);
             (record.code.unwrap_or("ERROR").to_owned(), message.unwrap_or_default())
@@ -250,6 +257,14 @@ impl Shared {
         let message = Some(fault.message.clone()).filter(|_| errors::status(fault.code).is_server_error());
         let failure = (fault.code.name().to_owned(), message.unwrap_or_default());
         self.send(span.ended(error.node(), error.attempts(), Some(failure)));
+    }
+
+    /// Ends the span of a call to an upstream. Its error may quote the request, so only the code is sent.
+    pub(crate) fn traced_upstream(&self, span: CallSpan, upstream: &str, error: Option<&UpstreamError>) {
+        let mut span =
+            span.ended(None, 1, error.map(|error| (error.fault.code.name().to_owned(), String::new())));
+        span.attributes.push(("lineside.upstream", Attribute::Text(upstream.to_owned())));
+        self.send(span);
     }
 
     fn send(&self, span: Span) {

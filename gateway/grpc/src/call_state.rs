@@ -13,14 +13,14 @@ use lineside_gateway_core::{
     explain::Flight,
     gateway::Gateway,
     headers,
-    inference::{Envelope, Inference, InferenceError},
+    inference::{Envelope, Inference, InferenceError, Inferred},
     limit::ClientKey,
     request_log::{LoggedRequest, RequestOutcome},
     route,
     shared::{Shared, shorter},
     shared_memory::Access,
 };
-use lineside_wire::{CallContext, Fault, NodeId};
+use lineside_wire::{CallContext, Fault};
 use tokio::time::Instant;
 use tonic::{Response, Status, codec::CompressionEncoding};
 
@@ -58,8 +58,7 @@ pub(super) struct TensorResponse {
     pub(super) response: ModelInferResponse,
     /// Of its tensors.
     pub(super) room: Reservation,
-    node: NodeId,
-    attempts: u8,
+    flight: Flight,
 }
 
 /// One message of a call, with what it holds.
@@ -148,7 +147,7 @@ impl CallState {
     }
 
     pub(super) fn note_tries(&self, logged: &mut LoggedRequest, flight: Flight) {
-        logged.flight = Some(flight);
+        logged.flight = Some(flight.clone());
         // Of a stream's inferences the first one counts.
         let _ = self.flight.set(flight);
     }
@@ -180,8 +179,8 @@ impl CallState {
     }
 
     /// What is known of the one inference of a call.
-    pub(super) fn flight(&self) -> Option<Flight> {
-        self.flight.get().copied()
+    pub(super) fn flight(&self) -> Option<&Flight> {
+        self.flight.get()
     }
 
     /// Who sends a further message of a stream: its key may have ended since the last one.
@@ -199,18 +198,17 @@ impl CallState {
         let caller = self.caller.as_ref().ok_or_else(|| Status::internal("an inference is never free"))?;
         if self.is_for_text(&message.request) {
             let StreamedText { text, head } = self.generate(message, caller, 0, None).await?;
-            let node = text.node();
-            let attempts = text.attempts();
+            let flight = text.flight();
             let whole = text.whole().await.map_err(status::of_fault)?;
             let mut response = Response::new(head.message(&whole.text, true));
-            status::worked(response.metadata_mut(), node, attempts);
+            status::worked(response.metadata_mut(), &flight);
             return Ok(response);
         }
         // The call has paid for its one inference at the gateway.
-        let TensorResponse { response, room, node, attempts } = self.run(message, caller, 0, None).await?;
+        let TensorResponse { response, room, flight } = self.run(message, caller, 0, None).await?;
         self.held.keep(room);
         let mut response = Response::new(response);
-        status::worked(response.metadata_mut(), node, attempts);
+        status::worked(response.metadata_mut(), &flight);
         Ok(response)
     }
 
@@ -256,12 +254,10 @@ impl CallState {
         let outcome = inference.infer(decoded.into_request()).await;
         // The request is no longer held, so the answer may take its room.
         drop(room);
-        let (reply, room) = outcome.map_err(|error| self.failed(logged, error))?;
-        self.note_tries(logged, Flight::from(&reply.report));
-        let node = reply.report.node;
-        let attempts = reply.report.attempts;
+        let Inferred { reply, room, flight } = outcome.map_err(|error| self.failed(logged, error))?;
+        self.note_tries(logged, flight.clone());
         let response = request::write(reply, id, &memory).map_err(status::of_fault)?;
-        Ok(TensorResponse { response, room, node, attempts })
+        Ok(TensorResponse { response, room, flight })
     }
 }
 

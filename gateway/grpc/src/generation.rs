@@ -64,7 +64,7 @@ impl TextHead {
 impl CallState {
     /// Whether a request is for a language model.
     pub(super) fn is_for_text(&self, request: &ModelInferRequest) -> bool {
-        let models = self.cluster().models();
+        let models = self.gateway.models_for(&request.model_name);
         models.iter().any(|model| {
             model.name.as_str() == request.model_name
                 && model.engine.as_ref().is_some_and(|engine| engine.text.is_some())

@@ -10,7 +10,7 @@ use lineside_gateway_core::{
     auth::Permission,
     cluster::Change,
     errors::{excerpt, invalid},
-    models::{described, find, takes_requests},
+    models::{described, find},
     shared::in_time,
     shared_memory::{RegionStatus, Regions, Registration, served},
 };
@@ -45,7 +45,7 @@ fn named(version: &str) -> Option<&str> {
 impl Inference {
     /// The models of the cluster, of which this one has its whole description.
     async fn described(&self, name: &str, version: &str) -> Arc<[ModelInfo]> {
-        described(self.0.cluster(), name, named(version), self.0.deadline()).await
+        described(&self.0.gateway, name, named(version), self.0.deadline()).await
     }
 
     /// The regions of shared memory, for who may use them.
@@ -89,10 +89,10 @@ impl GrpcInferenceService for Inference {
     async fn model_ready(&self, request: Request<ModelReadyRequest>) -> Answered<ModelReadyResponse> {
         let ModelReadyRequest { name, version } = request.into_inner();
         self.0.may(Permission::Models, Some(&name))?;
-        let models = self.0.cluster().models();
+        let models = self.0.gateway.models();
         // Clients ask this of models that are still to come: that is no error.
         let found = find(&models, &name, named(&version));
-        let ready = found.is_ok_and(takes_requests);
+        let ready = found.is_ok_and(|model| self.0.gateway.is_ready(model));
         Ok(Response::new(ModelReadyResponse { ready }))
     }
 
@@ -163,7 +163,7 @@ impl GrpcInferenceService for Inference {
         request: Request<RepositoryIndexRequest>,
     ) -> Answered<RepositoryIndexResponse> {
         let state = &self.0;
-        let models = self.0.cluster().models();
+        let models = self.0.gateway.models();
         state.may(Permission::Models, None)?;
         let is_seen = |row: &IndexRow<'_>| state.may(Permission::Models, Some(row.name)).is_ok();
         let rows = rest::index(&models, request.get_ref().ready).filter(is_seen);

@@ -3,6 +3,7 @@
 use http::HeaderMap;
 use lineside_gateway_core::{
     errors::{self, Rejection, whole_seconds},
+    explain::Flight,
     headers,
     inference::InferenceError,
     metrics::CLIENT_GONE,
@@ -74,7 +75,7 @@ pub(super) fn of_fault(mut fault: Fault) -> Status {
 pub(super) fn of_inference(error: InferenceError) -> Status {
     let flight = error.flight();
     let mut status = of_fault(error.fault);
-    if let Some(node) = flight.and_then(|flight| flight.node) {
+    if let Some(node) = flight.as_ref().and_then(|flight| flight.node) {
         status.metadata_mut().insert(NODE, digits(node));
     }
     if let Some(flight) = flight.filter(|flight| flight.attempts > 0) {
@@ -113,10 +114,15 @@ pub(super) fn of_change(error: &str, fate: Executed) -> Status {
     status
 }
 
-/// Names the node that did the work, and how many tries it took.
-pub(super) fn worked(metadata: &mut MetadataMap, node: NodeId, attempts: u8) {
-    metadata.insert(NODE, digits(node));
-    metadata.insert(ATTEMPTS, MetadataValue::from(u64::from(attempts)));
+/// Names who did the work, and how many attempts it took.
+pub(super) fn worked(metadata: &mut MetadataMap, flight: &Flight) {
+    if let Some(node) = flight.node {
+        metadata.insert(NODE, digits(node));
+    }
+    metadata.insert(ATTEMPTS, MetadataValue::from(u64::from(flight.attempts)));
+    if let Some(source) = &flight.source {
+        source.headers(|name, value| drop(metadata.as_mut().insert(name, value)));
+    }
 }
 
 fn digits(node: NodeId) -> MetadataValue<Ascii> {

@@ -13,9 +13,9 @@ use bytes::Bytes;
 use lineside_brokers::AUTO_ROUTE;
 use lineside_gateway_core::{
     bounded::Object,
-    cluster::Cluster,
     encoding::or_encoding,
     errors::invalid,
+    gateway::Gateway,
     models::{self, PredictKind},
 };
 use lineside_jobs::Request;
@@ -46,25 +46,29 @@ pub(crate) fn takes_text(models: &[ModelInfo], name: &str) -> bool {
 /// # Errors
 /// The body is nothing that the model's task takes, or that task is not known yet.
 pub(crate) async fn resolve(
-    cluster: &dyn Cluster,
+    gateway: &Gateway,
     name: &str,
     version: Option<&str>,
     request: Request,
 ) -> Result<Request, Fault> {
     let is_auto = request.headers.iter().any(|(name, _)| name == AUTO_ROUTE.0);
-    let listed = cluster.models();
+    let listed = gateway.models_for(name);
     let Some(model) = models::find(&listed, name, version).ok().filter(|_| is_auto) else {
         return Ok(request);
     };
     if models::awaits_first_load(model) {
-        models::load_on_demand(cluster, model, Instant::now() + LOAD_WITHIN).await;
+        models::load_on_demand(&*gateway.cluster, model, Instant::now() + LOAD_WITHIN).await;
         // The job stays queued, and runs once the member list has the model's tasks.
+        return Err(models::not_ready(model));
+    }
+    if models::has_unknown_tasks(model) && gateway.shared.routing.covers(name) && model.inputs.is_empty() {
+        // Its upstream has not yet said what it takes.
         return Err(models::not_ready(model));
     }
     if !has_text_task(model) {
         return Ok(request);
     }
-    let models = models::described(cluster, name, version, Instant::now() + DESCRIBE_WITHIN).await;
+    let models = models::described(gateway, name, version, Instant::now() + DESCRIBE_WITHIN).await;
     let Ok(model) = models::find(&models, name, version) else { return Ok(request) };
     Ok(route(model, version, &request.body)?.unwrap_or(request))
 }
@@ -77,7 +81,9 @@ fn has_text_task(model: &ModelInfo) -> bool {
 /// The request for the model's task, or `None` for tensors. Pure.
 fn route(model: &ModelInfo, version: Option<&str>, body: &Bytes) -> Result<Option<Request>, Fault> {
     let fields = fields(body)?;
-    if fields.as_ref().is_some_and(|fields| holds_tensors(model, fields)) {
+    // An upstream's model may both generate and embed.
+    if fields.as_ref().is_some_and(|fields| holds_tensors(model, fields) || fields.contains_key("text_input"))
+    {
         return Ok(None);
     }
     let predict =

@@ -39,7 +39,7 @@ pub(super) fn of_here(service: &JobService, jobs: &Jobs) -> Vec<BrokerRow> {
     let members = service.cluster().members().members;
     let own = members.into_iter().find(|row| row.node == jobs.member);
     let gateway = own.map(|row| row.name).unwrap_or_default();
-    let models = service.cluster().models();
+    let models = service.gateway.models();
     let row = |mut broker: BrokerStatus| {
         let is_known = models.iter().any(|model| model.name.as_str() == broker.model);
         let unknown = || format!("no node has the model {}: its messages wait", broker.model);

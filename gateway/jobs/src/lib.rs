@@ -165,6 +165,10 @@ impl Jobs {
         drop(self.keeper.set(keeper));
     }
 
+    pub fn store(&self) -> &Arc<dyn JobStore> {
+        &self.store
+    }
+
     /// How it stands with each broker.
     pub fn brokers(&self) -> Vec<BrokerStatus> {
         self.brokers.status()

@@ -91,7 +91,7 @@ pub async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) {
             }
         }
     };
-    let takes_text = |model: &str| auto_route::takes_text(&gateway.cluster.models(), model);
+    let takes_text = |model: &str| auto_route::takes_text(&gateway.models_for(model), model);
     let copied = async { jobs.keeper.wait().await.run().await };
     tokio::select! {
         () = webhook::tell(&gateway.shared, &jobs) => {}
@@ -177,10 +177,8 @@ impl Drop for Run {
 
 impl Work for JobRuns {
     fn room(&self, model: &str) -> usize {
-        let sessions = self.gateway.cluster.sessions(model);
-        // The last free one is for whoever calls live; where there is only one, a job has it while nobody wants it.
-        let kept = usize::from(sessions.all > 1);
-        sessions.free.saturating_sub(kept + self.running.unseen())
+        let spare = self.gateway.cluster.sessions(model).spare();
+        spare.max(self.gateway.routed_capacity(model)).saturating_sub(self.running.unseen())
     }
 
     fn run(&self, job: &Job, request: Request) -> BoxFuture<'static, Outcome> {
@@ -203,14 +201,12 @@ impl Work for JobRuns {
             };
             let (caller, timeout) = (Caller::internal(who), jobs.config.load().run_max);
             let answered = async {
-                let response =
-                    match auto_route::resolve(&*gateway.cluster, &model, version.as_deref(), request).await {
-                        Ok(request) => {
-                            router(JobRun { caller, timeout, request: http_request(request)? }).await
-                        }
-                        Err(fault) => Rejection::from(fault)
-                            .into_response(headers::new_request_id().to_str().unwrap_or_default()),
-                    };
+                let response = match auto_route::resolve(&gateway, &model, version.as_deref(), request).await
+                {
+                    Ok(request) => router(JobRun { caller, timeout, request: http_request(request)? }).await,
+                    Err(fault) => Rejection::from(fault)
+                        .into_response(headers::new_request_id().to_str().unwrap_or_default()),
+                };
                 stored(response).await
             };
             match answered.await {

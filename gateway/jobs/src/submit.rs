@@ -94,7 +94,7 @@ impl AsyncRequest {
             owner: ctx.caller.owner(),
             model,
             version,
-            request,
+            request: scope.with_egress(request),
             priority: probe.priority().or(headers.priority).unwrap_or_default(),
             scheduled_at: headers.scheduled_at,
             cancel_at: headers.cancel_after.map(after),
@@ -144,7 +144,7 @@ pub(super) struct Scope {
 
 impl Scope {
     pub(super) fn of(gateway: &Gateway, caller: &Caller) -> Self {
-        Self { shared: Arc::clone(&gateway.shared), caller: caller.clone(), models: gateway.cluster.models() }
+        Self { shared: Arc::clone(&gateway.shared), caller: caller.clone(), models: gateway.models() }
     }
 
     /// The name and version of the model that a request runs, if the caller may run it.
@@ -166,6 +166,12 @@ impl Scope {
         let version = target.and_then(|target| target.version.as_deref());
         self.model(&name, version)?;
         Ok((name, version.map(ToOwned::to_owned)))
+    }
+
+    /// Stores with a request whether it may leave the cluster. Its key is checked again when it runs.
+    fn with_egress(&self, mut request: Request) -> Request {
+        request.headers.extend(self.caller.egress().stored());
+        request
     }
 
     /// The model, if the caller may run it. One that does not serve now is waited for.
@@ -380,7 +386,7 @@ pub(super) fn post(target: String, media: &str, body: Bytes) -> Request {
 /// One request of a batch.
 pub(super) fn part(scope: &Scope, url: &str, body: &RawValue) -> Result<NewJob, Rejection> {
     let JobSpec { model, version, request, priority } = by_path(scope, url, Some(body))?;
-    let priority = priority.unwrap_or_default();
+    let (request, priority) = (scope.with_egress(request), priority.unwrap_or_default());
     Ok(NewJob { owner: scope.caller.owner(), model, version, request, priority, ..NewJob::default() })
 }
 
@@ -422,14 +428,19 @@ fn image_query(input: &RawValue) -> Result<String, Rejection> {
         top_k: Option<u32>,
         threshold: Option<f64>,
         heatmap: Option<bool>,
+        local_only: Option<bool>,
     }
-    let Input { top_k, threshold, heatmap } = serde_json::from_str(input.get()).map_err(|error| {
-        Rejection::bad_request(format!("input.top_k, input.threshold or input.heatmap is invalid: {error}"))
-    })?;
+    let Input { top_k, threshold, heatmap, local_only } =
+        serde_json::from_str(input.get()).map_err(|error| {
+            Rejection::bad_request(format!(
+                "input.top_k, input.threshold, input.heatmap or input.local_only is invalid: {error}"
+            ))
+        })?;
     let pairs = [
         top_k.map(|count| format!("top_k={count}")),
         threshold.map(|score| format!("threshold={score}")),
         heatmap.map(|is_wanted| format!("heatmap={is_wanted}")),
+        local_only.map(|is_local| format!("local_only={is_local}")),
     ];
     let query = pairs.into_iter().flatten().collect::<Vec<_>>().join("&");
     Ok(if query.is_empty() { query } else { format!("?{query}") })
@@ -451,7 +462,8 @@ fn image(
     input: &RawValue,
     uploaded: Option<Bytes>,
 ) -> Result<Option<(String, Bytes)>, Rejection> {
-    if !model.tasks.contains(&Task::Predict) && !models::awaits_first_load(model) {
+    let is_undescribed = models::has_unknown_tasks(model) && model.inputs.is_empty();
+ if !model.tasks.contains(&Task::Predict) && !is_undescribed {
         return Ok(None);
     }
     if let Some(image) = uploaded {
@@ -503,7 +515,8 @@ pub(super) async fn submit(
     let _storing = begin(caller, jobs, key.as_deref())?;
     let uploaded = uploaded(service, &create).await?;
     let _picture = uploaded.as_ref().map(|image| service.shared().bodies.reserve(image.len())).transpose()?;
-    let wanted = create.wanted(&Scope::of(&service.gateway, caller), target, uploaded)?;
+    let scope = Scope::of(&service.gateway, caller);
+    let wanted = create.wanted(&scope, target, uploaded)?;
     let cancel_after = create.cancel_after.as_deref().map(|time| options::duration("cancel_after", time));
     let scheduled_at = create.scheduled_at.as_deref().map(|at| options::moment("scheduled_at", at));
     let events = create.webhook_events_filter.or(headers.webhook_events);
@@ -511,7 +524,7 @@ pub(super) async fn submit(
         owner: caller.owner(),
         model: wanted.model,
         version: wanted.version,
-        request: wanted.request,
+        request: scope.with_egress(wanted.request),
         priority: create.priority.or(wanted.priority).or(headers.priority).unwrap_or_default(),
         scheduled_at: scheduled_at.transpose()?.or(headers.scheduled_at),
         cancel_at: cancel_after.transpose()?.or(headers.cancel_after).map(after),

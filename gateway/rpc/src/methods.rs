@@ -12,8 +12,9 @@ use std::time::Duration;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use lineside_gateway_core::{
     auth::{Caller, Permission},
-    cluster::{Change, Cluster, Invitation, Order},
+    cluster::{Change, Invitation, Order},
     errors::known_so_far,
+    gateway::Gateway,
     inference::TaskRoute,
     models,
     recent::{KeptImage, Record},
@@ -253,7 +254,7 @@ pub fn may(shared: &Shared, caller: &Caller, row: &Row, model: Option<&str>) -> 
 pub(crate) fn answer_query(shard: &Shard, query: &Query) -> RpcResult {
     let (cluster, shared) = (&*shard.cluster, &shard.shared);
     match query {
-        Query::ModelsList => RpcResult::Models(ModelsResult { models: cluster.models().to_vec() }),
+        Query::ModelsList => RpcResult::Models(ModelsResult { models: shard.models().to_vec() }),
         Query::ClusterMembers => RpcResult::Members(cluster.members()),
         Query::ClusterStatus => RpcResult::Status(cluster.status()),
         Query::Health => RpcResult::Health(health(shared.ready(cluster))),
@@ -269,11 +270,12 @@ pub(crate) fn answer_query(shard: &Shard, query: &Query) -> RpcResult {
 ///
 /// # Errors
 /// The cluster refuses it, cannot, or does not in time; or there is no such model.
-pub async fn work(cluster: &dyn Cluster, work: Work, deadline: Instant) -> Result<RpcResult, Fault> {
+pub async fn work(gateway: &Gateway, work: Work, deadline: Instant) -> Result<RpcResult, Fault> {
+    let cluster = &*gateway.cluster;
     match work {
         Work::ModelsGet(ModelParams { model, version }) => {
             let version = version.map(|version| version.to_string());
-            let models = models::described(cluster, model.as_str(), version.as_deref(), deadline).await;
+            let models = models::described(gateway, model.as_str(), version.as_deref(), deadline).await;
             let found = models::find(&models, model.as_str(), version.as_deref());
             Ok(RpcResult::Model(Box::new(found.map_err(|fault| known_so_far(cluster, fault))?.clone())))
         }

@@ -7,9 +7,8 @@ use lineside_gateway_core::{
     auth::{Caller, Cost},
     cluster::Cluster,
     errors::invalid,
-    explain::Flight,
     headers::{AFFINITY_BYTES_MAX, new_request_id},
-    inference::{Envelope, GenerationRequest, Inference, InferenceError, TensorRequest},
+    inference::{Envelope, GenerationRequest, Inference, InferenceError, Inferred, TensorRequest},
     request_log::LoggedRequest,
     route,
 };
@@ -92,8 +91,8 @@ impl GatewayRpc {
             payload.push(call.payload);
             let inference = Inference::new(&shard.gateway, &caller, envelope);
             match inference.infer(TensorRequest::new(params, payload)).await {
-                Ok((answer, _room)) => {
-                    logged.flight = Some(Flight::from(&answer.report));
+                Ok(Inferred { reply: answer, flight, room: _room }) => {
+                    logged.flight = Some(flight);
                     logged.end_as(&shard.shared, Ok(()));
                     let mut payload = PayloadBuilder::new();
                     payload.push(answer.payload);
@@ -138,7 +137,7 @@ impl GatewayRpc {
     }
 
     fn work(&self, call: Incoming, caller: &Caller, work: Work) -> Served {
-        let cluster = Arc::clone(&self.shard.cluster);
+        let gateway = Arc::clone(&self.shard.gateway);
         let shared = Arc::clone(&self.shard.shared);
         let client = caller.charged;
         Served::Later(Box::pin(async move {
@@ -148,7 +147,7 @@ impl GatewayRpc {
             };
             let left = call.deadline.map(|deadline| deadline - call.arrived);
             let deadline = work.deadline(&shared, call.arrived, left);
-            finish(call, methods::work(&*cluster, work, deadline).await);
+            finish(call, methods::work(&gateway, work, deadline).await);
         }))
     }
 

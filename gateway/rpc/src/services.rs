@@ -28,6 +28,7 @@ impl Services {
 
     /// Has the gateway accept jobs. Call it before the server starts; a second call changes nothing.
     pub fn set_jobs(&self, jobs: Arc<Jobs>) {
+        self.shared.routing.set_jobs(jobs.store());
         let _the_first_stays = self.jobs.set(jobs);
     }
 

@@ -116,6 +116,7 @@ fn answers(operation: &Operation, path: &str) -> Value {
         let mut names = vec!["X-Request-Id"];
         if operation.works {
             names.extend(["X-Lineside-Node", "X-Lineside-Attempts", "X-Lineside-Flight"]);
+            names.extend(["X-Lineside-Source", "X-Lineside-Reason"]);
         }
         if !operation.is_free {
             names.extend(["RateLimit", "RateLimit-Policy"]);
@@ -222,6 +223,8 @@ fn parameters() -> Value {
         "Traceparent": parameter("header", "traceparent", text(), "W3C Trace Context."),
         "Affinity": parameter("header", "X-Lineside-Affinity", json!({"type": "string", "maxLength": 128}),
             "Requests with the same key go to the same node while it has capacity."),
+        "LocalOnly": parameter("header", "X-Lineside-Local-Only", json!({"type": "string", "enum": ["1", "0"]}),
+            "Forbids sending the request to an upstream."),
         "InferenceHeaderContentLength": parameter("header", "Inference-Header-Content-Length",
             json!({"type": "integer", "minimum": 0}), "The length of the JSON in the body, in bytes; \
                 default: the whole body."),
@@ -234,6 +237,8 @@ fn headers() -> Value {
         "X-Request-Id": header("string", "The request's id, which also appears in the log."),
         "X-Lineside-Node": header("string", "The node that ran the request."),
         "X-Lineside-Attempts": header("integer", "The number of attempts."),
+        "X-Lineside-Source": header("string", "Who answered, if the model has a route: edge, UPSTREAM/MODEL or a local model."),
+        "X-Lineside-Reason": header("string", "Why a target was wanted: missing, full, failed, context, unsure or audit."),
         "X-Lineside-Flight": header("string", "The flight record as JSON, if requested."),
         "RateLimit": header("string", "The remaining quota, if rate limits apply."),
         "RateLimit-Policy": header("string", "The rate limits that apply."),

@@ -88,8 +88,8 @@ impl HealthMonitor {
             self.publish(subject::WEBHOOKS, webhooks.collect());
             // The runner logs a store that fails; the last result stays.
             let Ok(wanted) = jobs.waiting_models().await else { continue };
-            let roster = self.cluster_state.roster();
-            self.publish(subject::WAITING_JOBS, waiting.check(&wanted, roster.models(), Instant::now()));
+            let models = gateway.shared.routing.models(self.cluster_state.roster().shared_models());
+            self.publish(subject::WAITING_JOBS, waiting.check(&wanted, &models, Instant::now()));
         }
     }
 

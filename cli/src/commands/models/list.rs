@@ -78,6 +78,12 @@ pub(super) fn models_of(roster: &Roster) -> Vec<ListedModel> {
     models.map(|model| ListedModel { nodes: on_nodes(model), model: model.clone() }).collect()
 }
 
+/// Adds those of `all` that no node has, because a route provides them.
+pub(super) fn add_routed(models: &mut Vec<ListedModel>, mut all: Vec<ModelInfo>) {
+    all.retain(|model| model.slots == 0 && !models.iter().any(|listed| listed.is_called(&model.name)));
+    models.extend(all.into_iter().map(|model| ListedModel { model, nodes: Vec::new() }));
+}
+
 /// One line each. What a model takes and gives is in [`full`]: with it a line would not fit a window.
 pub(super) fn table(models: &[ListedModel]) -> Table {
     let head = ["MODEL", "VERSION", "STATE", "SLOTS", "BATCHING", "PROVIDER", "NODES", "REASON"];
@@ -93,7 +99,7 @@ pub(super) fn table(models: &[ListedModel]) -> Table {
             listed.serving().map(|node| node.slots).fold(0, u32::saturating_add).to_string(),
             batching(listed.engines()),
             Vec::from_iter(providers).join(","),
-            serving.join(","),
+            if listed.nodes.is_empty() { "(route)".to_owned() } else { serving.join(",") },
             reason(model, &listed.nodes),
         ]);
     }

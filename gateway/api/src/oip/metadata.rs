@@ -1,6 +1,6 @@
 //! What the server and its models say of themselves.
 
-use lineside_gateway_core::models::{not_ready, takes_requests};
+use lineside_gateway_core::models::not_ready;
 use lineside_wire::{Fault, ModelInfo, ModelState, ModelVersion, TensorSpec};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -85,18 +85,14 @@ pub struct ModelReady<'a> {
 impl<'a> ModelReady<'a> {
     /// # Errors
     /// It is not; the text says why.
-    pub fn of(model: &'a ModelInfo) -> Result<Self, Fault> {
-        if takes_requests(model) {
-            Ok(Self { name: model.name.as_str(), ready: true })
-        } else {
-            Err(not_ready(model))
-        }
+    pub fn of(model: &'a ModelInfo, is_ready: bool) -> Result<Self, Fault> {
+        if is_ready { Ok(Self { name: model.name.as_str(), ready: true }) } else { Err(not_ready(model)) }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use lineside_gateway_core::models::find;
+    use lineside_gateway_core::models::{find, takes_requests};
     use lineside_wire::{EngineInfo, VersionPolicy};
 
     use super::*;
@@ -108,10 +104,10 @@ mod tests {
     #[test]
     fn a_model_that_is_loaded_when_it_is_asked_for_is_ready_to_be_asked() {
         let mut away = model(1, ModelState::Unavailable);
-        assert!(ModelReady::of(&away).is_err() && !takes_requests(&away));
+        assert!(ModelReady::of(&away, takes_requests(&away)).is_err() && !takes_requests(&away));
         let engine = lineside_wire::EngineInfo { on_demand: true, ..lineside_wire::EngineInfo::default() };
         away.engine = Some(Box::new(engine));
-        assert!(ModelReady::of(&away).is_ok_and(|answer| answer.ready));
+        assert!(ModelReady::of(&away, takes_requests(&away)).is_ok_and(|answer| answer.ready));
     }
 
     #[test]

@@ -180,8 +180,7 @@ async fn answer<'p>(
     let request = GenerationRequest::new(&model, &options, &prompt)?;
     let begun = Instant::now();
     let text = inference.generate(request).await?;
-    let node = Some(text.node());
-    let attempts = Some(text.attempts());
+    let flight = text.flight();
     let head = Head { form, model: called, shared, begun, first: Instant::now() };
     let answer = if stream == Some(false) {
         let whole = text.whole().await?;
@@ -194,7 +193,7 @@ async fn answer<'p>(
     } else {
         HttpResponse::lines(stream::unfold(Some((head, text)), next))
     };
-    Ok(HttpResponse { node, attempts, ..answer })
+    Ok(answer.by(flight))
 }
 
 /// What all parts of an answer have.

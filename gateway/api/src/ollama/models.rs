@@ -106,7 +106,7 @@ fn modified_at() -> String {
 }
 
 pub(super) fn list(ctx: &RequestContext<'_>) -> HttpResponse {
-    let models = ctx.cluster().models();
+    let models = ctx.gateway.models();
     let seen = models.iter().filter(|model| {
         models::takes_requests(model)
             && !capabilities(model).is_empty()
@@ -135,7 +135,7 @@ pub(super) async fn show(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, R
     let called: Cow<'_, str> = model.or(name).ok_or_else(|| invalid("model is missing"))?;
     let (name, version) = named(&called);
     ctx.may(Permission::Models, Some(name))?;
-    let models = ctx.cluster().models();
+    let models = ctx.gateway.models();
     let model = models::find(&models, name, version)?;
     let context = model.engine.as_ref().and_then(|engine| engine.text).map(|text| text.context);
     let context = context.map(|tokens| ("onnx.context_length", ModelFact::Number(tokens)));

@@ -113,8 +113,7 @@ async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<HttpResponse
     // What is wrong with them has a status of its own.
     let begun = requests.by_ref().take(at_once).map(|request| Arc::clone(&turns).begin(request));
     let begun = try_join_all(begun).await?;
-    let node = begun.first().map(|first| first.text.node());
-    let attempts = begun.first().map(|first| first.text.attempts());
+    let flight = begun.first().map(|first| first.text.flight());
     let others = requests.map(|request| Arc::clone(&turns).begin_later(request).boxed());
     let texts = begun.into_iter().map(|begun| future::ready(Ok(begun)).boxed()).chain(others);
     let answer = if is_stream {
@@ -127,7 +126,7 @@ async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<HttpResponse
         let whole = try_join_all(whole).await?;
         HttpResponse::text(StatusCode::OK, "application/json", head.whole(&whole))
     };
-    Ok(HttpResponse { node, attempts, ..answer })
+    Ok(flight.into_iter().fold(answer, HttpResponse::by))
 }
 
 /// How many nodes can write texts by this model now, and one at least.

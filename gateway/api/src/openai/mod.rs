@@ -64,7 +64,7 @@ pub fn since() -> u64 {
 
 /// `GET /v1/models`: those that the caller may see, each once.
 pub fn models(ctx: &RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    let models = ctx.cluster().models();
+    let models = ctx.gateway.models();
     let names: BTreeSet<_> = models.iter().map(|model| model.name.as_str()).collect();
     let seen = names.into_iter().filter(|name| ctx.may(Permission::Models, Some(name)).is_ok());
     Ok(HttpResponse::json(StatusCode::OK, &Models { object: "list", data: seen.map(Model::named).collect() }))
@@ -72,7 +72,7 @@ pub fn models(ctx: &RequestContext<'_>) -> Result<HttpResponse, Rejection> {
 
 /// `GET /v1/models/{model}`.
 pub fn model(ctx: &RequestContext<'_>, name: &str) -> Result<HttpResponse, Rejection> {
-    let models = ctx.cluster().models();
+    let models = ctx.gateway.models();
     let model = models::find(&models, name, None)?;
     Ok(HttpResponse::json(StatusCode::OK, &Model::named(model.name.as_str())))
 }

@@ -11,6 +11,7 @@ use lineside_gateway_core::{
     inference::{Inference, InferenceError, TaskBody, TaskInput, TaskModel, TaskResponse},
     models::PredictKind,
     recent::KeptImage,
+    routing::Source,
     worker_pool,
 };
 use lineside_wire::{Datatype, Fault, ModelVersion, Parameter, Parameters, Task, bytes_elements};
@@ -168,9 +169,11 @@ fn whole(done: &TaskResponse, document: &[u8]) -> Vec<u8> {
     struct Front<'a> {
         model_name: &'a str,
         model_version: ModelVersion,
+        #[serde(flatten)]
+        source: Option<&'a Source>,
     }
 
-    let front = Front { model_name: done.model.as_str(), model_version: done.version };
+    let front = Front { model_name: done.model.as_str(), model_version: done.version, source: done.source() };
     let mut json = serde_json::to_vec(&front).expect("names and numbers are JSON");
     let members = document[1..].trim_ascii_start();
     // In the place of the front's end.

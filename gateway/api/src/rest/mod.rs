@@ -42,7 +42,7 @@ pub struct Models<'a> {
 
 /// `GET /v2/models`: the names of those that the caller may see, in the form of KServe's own server.
 pub fn models(ctx: &RequestContext<'_>) -> HttpResponse {
-    let models = ctx.cluster().models();
+    let models = ctx.gateway.models();
     let names = models.iter().map(|model| model.name.as_str());
     let models = names.filter(|name| ctx.may(Permission::Models, Some(name)).is_ok()).collect();
     HttpResponse::json(StatusCode::OK, &Models { models })
@@ -57,9 +57,9 @@ pub async fn model(ctx: &RequestContext<'_>, target: &Target<'_>) -> Result<Http
 
 /// `GET /v2/models/{model}/ready`.
 pub fn model_ready(ctx: &RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
-    let models = ctx.cluster().models();
+    let models = ctx.gateway.models();
     let model = models::find(&models, &target.model, target.version.as_deref())?;
-    Ok(HttpResponse::json(StatusCode::OK, &ModelReady::of(model)?))
+    Ok(HttpResponse::json(StatusCode::OK, &ModelReady::of(model, ctx.gateway.is_ready(model))?))
 }
 
 /// `GET /v2/models/{model}/config`.

@@ -60,7 +60,7 @@ pub struct IndexRequest {
 pub async fn repository_index(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     let (body, _room) = ctx.json().await?;
     let request: IndexRequest = read(&body)?;
-    let models = ctx.cluster().models();
+    let models = ctx.gateway.models();
     let is_seen = |row: &IndexRow<'_>| ctx.may(Permission::Models, Some(row.name)).is_ok();
     let rows: Vec<_> = index(&models, request.ready.unwrap_or(false)).filter(is_seen).collect();
     Ok(HttpResponse::json(StatusCode::OK, &rows))

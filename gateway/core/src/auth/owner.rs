@@ -2,17 +2,35 @@
 
 use std::net::Ipv4Addr;
 
+use http::HeaderMap;
 use lineside_jobs::Owner;
 use lineside_wire::Role;
 
 use super::{Caller, Who};
-use crate::limit::ClientKey;
+use crate::{limit::ClientKey, routing::Egress};
 
 impl Caller {
     /// A caller without a connection of its own, who was authenticated and charged before: the owner of a job that runs,
     /// or the client of another gateway.
     pub fn internal(who: Who) -> Self {
-        Self { address: Ipv4Addr::LOCALHOST.into(), who, charged: ClientKey::Paid, is_peer: false }
+        Self {
+            address: Ipv4Addr::LOCALHOST.into(),
+            who,
+            charged: ClientKey::Paid,
+            is_peer: false,
+            egress: Egress::default(),
+        }
+    }
+
+    /// The same caller, with what these headers say about leaving the cluster.
+    #[must_use]
+    pub fn with_headers(self, headers: &HeaderMap) -> Self {
+        Self { egress: Egress::of(headers), ..self }
+    }
+
+    /// Whether its requests may leave the cluster, by their headers and its key.
+    pub fn egress(&self) -> Egress {
+        self.egress.forbid(self.is_local_only())
     }
 
     /// Whose the jobs are that it hands in.

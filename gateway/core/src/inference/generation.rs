@@ -13,16 +13,16 @@ use bytes::Bytes;
 use lineside_client::{TextCall, TextStream};
 use lineside_wire::{
     CallContext, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, LoadReport, ModelInfo,
-    ModelName, ModelState, ModelVersion, NodeId, RunReport, TextModel, ToolCall,
+    ModelName, ModelState, ModelVersion, RunReport, TextModel, ToolCall,
 };
 use tokio::time::Instant;
 
 use super::{
     Envelope, Inference, InferenceError,
     conversation::Conversation,
-    failure, is_known,
     options::{Document, GenerationOptions, Prompt},
     permit,
+    routed::is_pinned,
 };
 use crate::{
     auth::Caller,
@@ -30,6 +30,7 @@ use crate::{
     gateway::Gateway,
     metrics::{Outcome, Pending},
     models,
+    routing::{Attempt, Egress, Fallback, Route, Source, TokenStream},
     shared::{Permit, Shared, shorter},
 };
 
@@ -51,6 +52,7 @@ pub struct GenerationRequest {
     has_schema: bool,
     /// Texts that a node writes at once.
     rows: u32,
+    is_local_only: bool,
 }
 
 /// Finds the language model that is meant: without a name, the only one that there is.
@@ -107,7 +109,8 @@ impl GenerationRequest {
         let params = GenerateParams { tool_calls: document.has_tools(), ..params };
         let conversation = prompt.messages().and_then(|messages| Conversation::of(&model.name, messages));
         let has_schema = document.has_schema();
-        Ok(Self { params, prompt: document.json(), conversation, has_schema, rows: model.capabilities.rows })
+        let (rows, is_local_only) = (model.capabilities.rows, options.local_only == Some(true));
+        Ok(Self { params, prompt: document.json(), conversation, has_schema, rows, is_local_only })
     }
 
     /// One that a program has put together, whose prompt is behind its params.
@@ -118,7 +121,7 @@ impl GenerationRequest {
             document.messages.and_then(|messages| Conversation::of(&params.model, messages.get()));
         let has_schema = document.has_schema();
         let rows = find(models, Some(params.model.as_str()), None).map_or(0, |(_, text)| text.rows);
-        Self { params, prompt, conversation, has_schema, rows }
+        Self { params, prompt, conversation, has_schema, rows, is_local_only: false }
     }
 
     /// The same once more, as another of several answers.
@@ -130,13 +133,15 @@ impl GenerationRequest {
             conversation: self.conversation.clone(),
             has_schema: self.has_schema,
             rows: self.rows,
+            is_local_only: self.is_local_only,
         }
     }
 }
 
 /// A running generation. Dropping it cancels it.
 pub struct Generation {
-    stream: TextStream,
+    stream: TokenStream,
+    source: Option<Arc<Source>>,
     shared: Arc<Shared>,
     model: ModelName,
     begun: Instant,
@@ -152,7 +157,8 @@ impl Inference<'_> {
     /// # Errors
     /// The caller may not use it, there is none or there are several, or it is no language model.
     pub fn language_model(&self, name: Option<&str>, version: Option<&str>) -> Result<LanguageModel, Fault> {
-        self.language_model_among(self.gateway.cluster.models(), name, version)
+        let models = name.map_or_else(|| self.gateway.models(), |name| self.gateway.models_for(name));
+        self.language_model_among(models, name, version)
     }
 
     /// As [`Self::language_model`], in a list that the protocol has already.
@@ -167,7 +173,15 @@ impl Inference<'_> {
     ) -> Result<LanguageModel, Fault> {
         self.authorize(name)?;
         let models = self.caller.visible_models(models);
-        let (model, capabilities) = find(&models, name, version)?;
+        let (model, capabilities) = match (find(&models, name, version), name) {
+            // Its route answers while it is not ready, and the target decides what it can do.
+            (Err(fault), Some(name))
+                if fault.code == FaultCode::ModelUnavailable && self.shared().routing.covers(name) =>
+            {
+                (models::find(&models, name, version)?, TextModel::default())
+            }
+            (found, _) => found?,
+        };
         let is_version_named = version.is_some();
         Ok(LanguageModel { name: model.name.clone(), version: model.version, is_version_named, capabilities })
     }
@@ -193,6 +207,7 @@ impl Inference<'_> {
             gateway: Arc::clone(self.gateway),
             caller: self.caller.clone(),
             has_permit,
+            is_job: self.envelope.job_timeout.is_some(),
             timeout: shorter(timeout, left),
             context: self.context(None),
         })
@@ -204,6 +219,7 @@ pub struct Generations {
     gateway: Arc<Gateway>,
     caller: Caller,
     has_permit: bool,
+    is_job: bool,
     timeout: Option<Duration>,
     context: CallContext,
 }
@@ -215,10 +231,10 @@ impl Generations {
     /// # Errors
     /// The gateway is full, or no node begins it.
     pub async fn start(&self, request: GenerationRequest) -> Result<Generation, InferenceError> {
-        let Gateway { cluster, shared, .. } = &*self.gateway;
+        let shared = &self.gateway.shared;
         let permit = permit(shared, &self.caller, self.has_permit)?;
-        let GenerationRequest { params, prompt, conversation, has_schema, rows } = request;
-        let (timeout, mut context) = (self.timeout, self.context.clone());
+        let GenerationRequest { params, prompt, conversation, has_schema, rows, is_local_only } = request;
+        let (timeout, context) = (self.timeout, self.context.clone());
         let config = shared.config();
         let patience = timeout.unwrap_or(config.deadline).min(config.deadline_max);
         drop(config);
@@ -227,7 +243,7 @@ impl Generations {
         let known = conversation.as_ref().and_then(|conversation| shared.conversations.find(conversation));
         let known_at = known.map(|node| (node, rows));
         let begun = Instant::now();
-        let span = shared.trace_call(model.as_str(), &mut context);
+
         let call = TextCall {
             params,
             prompt,
@@ -237,52 +253,97 @@ impl Generations {
             known_at,
             has_schema,
         };
-        match cluster.generate(call).await {
-            Ok(stream) => {
-                // Until its first token: how long it becomes is its reader's affair, too.
-                if let Some(span) = span {
-                    shared.traced_text(span, stream.node, stream.attempts);
-                }
-                Ok(Generation {
-                    stream,
-                    shared: Arc::clone(shared),
-                    model,
-                    begun,
-                    conversation: conversation.map(|conversation| (conversation, String::new())),
-                    _permit: permit,
-                    _pending: pending,
-                })
+        let route = shared.routing.route(model.as_str());
+        let started = match &route {
+            None => start_on_cluster(&self.gateway, call)
+                .await
+                .map(|stream| (TokenStream::Node(Box::new(stream)), None)),
+            Some(route) => {
+                let started = self.start_routed(route, call, self.caller.egress().forbid(is_local_only));
+                Box::pin(started).await.map(|(stream, source)| (stream, Some(source)))
             }
-            Err(error) => {
-                let fault = failure(&self.gateway, &error);
-                if let Some(span) = span {
-                    shared.traced_failure(span, &error, &fault);
-                }
-                shared.metrics.inferred(
-                    is_known(&error).then_some(&model),
-                    Outcome::Failed(fault.code, error.attempts()),
-                );
-                tracing::debug!(%model, code = fault.code.name(), %error, "a generation did not start");
-                Err(InferenceError::of_call(&error, fault))
+        };
+        let (stream, source) = started.inspect_err(|error| error.count(shared, &model, route.is_some()))?;
+        // Only the model's own nodes keep its KV cache.
+        let conversation =
+            conversation.filter(|_| source.as_ref().is_none_or(|source| source.reason.is_none()));
+        Ok(Generation {
+            stream,
+            source,
+            shared: Arc::clone(shared),
+            model,
+            begun,
+            conversation: conversation.map(|conversation| (conversation, String::new())),
+            _permit: permit,
+            _pending: pending,
+        })
+    }
+
+    /// Tries the edge and then the targets, each until its first token. After that the source never changes.
+    async fn start_routed(
+        &self,
+        route: &Route,
+        call: TextCall,
+        egress: Egress,
+    ) -> Result<(TokenStream, Arc<Source>), InferenceError> {
+        route.count_request();
+        let deadline = Instant::now() + call.patience;
+        let error = match start_on_cluster(&self.gateway, call.clone()).await {
+            Ok(stream) => return Ok((TokenStream::Node(Box::new(stream)), Arc::clone(&route.edge))),
+            Err(error) if is_pinned(&self.gateway, route, call.params.version.is_some()) => {
+                return Err(error);
             }
+            Err(error) => error,
+        };
+
+        let (gateway, context) = (&*self.gateway, &self.context);
+        let attempt = Attempt { gateway, route, deadline, context, hops: egress.hops, is_job: self.is_job };
+        let mut fallback = Fallback::new(route, egress, error.fault.clone());
+        while let Some((target, reason)) = fallback.next_target() {
+            match attempt.generate(target, &call).await {
+                Ok(stream) => {
+                    target.count_answer(reason);
+                    return Ok((stream, Arc::new(Source::of(target, reason))));
+                }
+                Err(miss) => {
+                    target.count_failure();
+                    fallback.missed(miss);
+                }
+            }
+        }
+        Err(InferenceError { fault: fallback.into_fault(), ..error })
+    }
+}
+
+/// Starts a generation on the cluster's nodes, and traces it until its first token: its length depends on its reader, too.
+pub(crate) async fn start_on_cluster(
+    gateway: &Gateway,
+    mut call: TextCall,
+) -> Result<TextStream, InferenceError> {
+    let Gateway { cluster, shared, .. } = gateway;
+    let span = shared.trace_call(call.params.model.as_str(), &mut call.context);
+    match cluster.generate(call).await {
+        Ok(stream) => {
+            if let Some(span) = span {
+                shared.traced_text(span, stream.node, stream.attempts);
+            }
+            Ok(stream)
+        }
+        Err(error) => {
+            let failed = InferenceError::of_call(gateway, &error);
+            if let Some(span) = span {
+                shared.traced_failure(span, &error, &failed.fault);
+            }
+            Err(failed)
         }
     }
 }
 
 impl Generation {
-    /// Who writes it.
-    pub fn node(&self) -> NodeId {
-        self.stream.node
-    }
-
-    /// Tries until its first token.
-    pub fn attempts(&self) -> u8 {
-        self.stream.attempts
-    }
-
-    /// Returns the attempts until its first token, for the request log.
+    /// Returns who writes it, and the attempts until its first token.
     pub fn flight(&self) -> Flight {
-        Flight::failed(Some(self.stream.node), self.stream.attempts)
+        let (node, attempts) = self.stream.worker();
+        Flight::failed(Some(node), attempts).with_source(self.source.clone())
     }
 
     /// The next item; `None` behind the last.
@@ -301,9 +362,8 @@ impl Generation {
                 Ok(Some(item))
             }
             Ok(None) => Ok(None),
-            Err(error) => {
-                let fault = error.fault();
-                let outcome = Outcome::Failed(fault.code, self.stream.attempts);
+            Err(fault) => {
+                let outcome = Outcome::Failed(fault.code, self.stream.worker().1);
                 self.shared.metrics.inferred(Some(&self.model), outcome);
                 Err(fault)
             }
@@ -329,16 +389,17 @@ impl Generation {
     }
 
     fn ended(&mut self) {
+        let (node, attempts) = self.stream.worker();
         if let Some((conversation, answer)) = self.conversation.take() {
-            self.shared.conversations.remember(conversation.with(&answer), self.stream.node);
+            self.shared.conversations.remember(conversation.with(&answer), node);
         }
         let whole = self.begun.elapsed();
         let report = RunReport {
-            node: self.stream.node,
+            node,
             load: LoadReport::default(),
             queue_us: 0,
             run_us: u64::try_from(whole.as_micros()).unwrap_or(u64::MAX),
-            attempts: self.stream.attempts,
+            attempts,
             batch: 1,
         };
         self.shared.metrics.inferred(Some(&self.model), Outcome::Answered(&report, whole));

@@ -50,6 +50,8 @@ pub struct GenerationOptions {
     pub echo: Option<bool>,
     pub best_of: Option<u32>,
     pub suffix: Option<Box<RawValue>>,
+    /// Forbids upstreams, as the header `X-Lineside-Local-Only` does.
+    pub local_only: Option<bool>,
 }
 
 /// Texts that end an answer.

@@ -8,13 +8,14 @@ use lineside_wire::{
     PayloadBuilder, Task, Tensor, TensorHeader, split_tensors,
 };
 
-use super::{Inference, InferenceError, TensorRequest};
+use super::{Inference, InferenceError, Inferred, TensorRequest};
 use crate::{
     body::Reservation,
     errors::{broken_answer, invalid},
     explain::Flight,
     models::{self, PredictKind},
     response::HttpResponse,
+    routing::Source,
     shared::has_run,
     worker_pool,
 };
@@ -114,7 +115,7 @@ impl Inference<'_> {
         route: TaskRoute,
     ) -> Result<TaskModel, Fault> {
         self.authorize(Some(name))?;
-        let models = self.gateway.cluster.models();
+        let models = self.gateway.models_for(name);
         let model = models::find(&models, name, version)?;
         let kind = PredictKind::of(model);
         let (task, has_task) = match route {
@@ -122,10 +123,11 @@ impl Inference<'_> {
             TaskRoute::Rerank => (Task::Predict, kind == Some(PredictKind::Rerank)),
             TaskRoute::Embed => (Task::Embed, model.tasks.contains(&Task::Embed)),
         };
-        if !has_task && !models::takes_requests(model) {
+        let is_covered = || self.shared().routing.covers(name);
+        if !has_task && !models::takes_requests(model) && !is_covered() {
             return Err(models::not_ready(model));
         }
-        // Of a model that loads on demand, the node decides.
+        // Of a model that loads on demand, or that its route stands in for, the node or the target decides.
         if !has_task && !models::has_unknown_tasks(model) {
             return Err(missing_task(model, route));
         }
@@ -138,7 +140,7 @@ impl Inference<'_> {
     /// The caller may run no model, or there is not exactly one reranker in its scope.
     pub fn only_reranker(&self) -> Result<String, Fault> {
         self.authorize(None)?;
-        models::only_reranker(&self.gateway.cluster.models(), self.caller).map(str::to_owned)
+        models::only_reranker(&self.gateway.models(), self.caller).map(str::to_owned)
     }
 
     /// Runs a task. `room` covers the input, and is freed when the node has answered.
@@ -171,10 +173,10 @@ impl Inference<'_> {
         };
         let outcome = self.call(TensorRequest::new(params, payload)).await;
         drop(room);
-        let (reply, room) = outcome?;
+        let Inferred { reply, room, flight } = outcome?;
         let node = reply.report.node;
         let attempts = reply.report.attempts;
-        let flight = Flight::from(&reply.report);
+
         let outputs =
             split_tensors(reply.result.outputs, &reply.payload).map_err(|fault| InferenceError {
                 call: Some((Some(node), attempts)),
@@ -194,6 +196,11 @@ impl TaskResponse {
     pub fn output(&self, name: &str, datatype: Datatype) -> Result<&Tensor, Fault> {
         let found = self.outputs.iter().find(|output| output.name == name && output.datatype == datatype);
         found.ok_or_else(|| self.broken(&format!("it has no output {name} of {datatype}")))
+    }
+
+    /// Who answered, if the model has a route.
+    pub fn source(&self) -> Option<&Source> {
+        self.flight.source.as_deref()
     }
 
     /// The fault of an answer that is not what was asked for.
@@ -236,8 +243,7 @@ impl TaskResponse {
 impl TaskBody {
     pub fn into_response(self, content_type: &'static str) -> HttpResponse {
         let Self { bytes, room, flight } = self;
-        let response = HttpResponse::text(StatusCode::OK, content_type, bytes).holding(room);
-        HttpResponse { node: flight.node, attempts: Some(flight.attempts), flight: Some(flight), ..response }
+        HttpResponse::text(StatusCode::OK, content_type, bytes).holding(room).by(flight)
     }
 
     /// The response as JSON, compressed for clients that accept it.

@@ -15,7 +15,8 @@ pub(crate) const FORM: &str = "multipart/form-data";
 pub(crate) const EVENTS: &str = "text/event-stream";
 
 /// Headers of a request that makes a node work.
-const OF_WORK: [&str; 5] = ["RequestTimeoutMs", "RequestId", "Traceparent", "Affinity", "Explain"];
+const OF_WORK: [&str; 6] =
+    ["RequestTimeoutMs", "RequestId", "Traceparent", "Affinity", "LocalOnly", "Explain"];
 
 /// Further headers of one that can be done later.
 pub(super) const OF_JOBS: [&str; 7] =

@@ -1,10 +1,11 @@
 //! `generate_text` as JSON-RPC.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
 use lineside_gateway_core::{
     inference::{FinishedGeneration, Generation, GenerationOptions, GenerationRequest, Prompt},
     request_log::LoggedRequest,
+    routing::Source,
 };
 use lineside_wire::{Fault, FaultCode, FinishReason, GeneratedEnd, GeneratedItem, ModelName, ToolCall};
 use serde::{Deserialize, Serialize};
@@ -31,7 +32,9 @@ impl RpcContext<'_> {
         logged.is_for(model.name.as_str());
         let request = GenerationRequest::new(&model, &options, &prompt)?;
         let text = inference.generate(request).await.map_err(|error| self.failed(logged, error))?;
-        logged.flight = Some(text.flight());
+        let flight = text.flight();
+        let source = flight.source.clone();
+        logged.flight = Some(flight);
         let model = model.name;
         let written = match items {
             Some((outbox, id)) => stream_text(outbox, id, &model, text).await?,
@@ -40,7 +43,8 @@ impl RpcContext<'_> {
                 GeneratedText { tool_calls, ..GeneratedText::new(&model, end, Some(text), None) }
             }
         };
-        let json = serde_json::to_string(&written).map_err(|error| broken(&error))?;
+        let json =
+            serde_json::to_string(&GeneratedText { source, ..written }).map_err(|error| broken(&error))?;
         let room = self.shard.shared.bodies.reserve(json.len())?;
         self.held(json, room)
     }
@@ -101,6 +105,8 @@ struct GeneratedText<'a> {
     items: Option<u64>,
     finish_reason: Option<FinishReason>,
     usage: TextUsage,
+    #[serde(flatten)]
+    source: Option<Arc<Source>>,
 }
 
 #[derive(Default, Serialize)]
@@ -124,7 +130,15 @@ impl<'a> GeneratedText<'a> {
         });
         let finish_reason = end.map(|end| end.reason);
         let usage = usage.unwrap_or_default();
-        Self { model: model.as_str(), text, tool_calls: Vec::new(), items, finish_reason, usage }
+        Self {
+            model: model.as_str(),
+            text,
+            tool_calls: Vec::new(),
+            items,
+            finish_reason,
+            usage,
+            source: None,
+        }
     }
 }
 

@@ -17,7 +17,7 @@ use lineside_gateway_core::{
     errors::Rejection,
     explain::Flight,
     headers,
-    inference::{Envelope, Inference, InferenceError},
+    inference::{Envelope, Inference, InferenceError, Inferred},
     request_context::RequestContext,
     request_log::{LoggedRequest, RequestOutcome},
     response::HttpResponse,
@@ -70,7 +70,7 @@ pub async fn answer(shard: &Shard, ctx: &mut RequestContext<'_>) -> Result<HttpR
         None => HttpResponse::text(StatusCode::NO_CONTENT, "application/json", Bytes::new()),
     };
     if let Some(flight) = context.worked() {
-        (answer.node, answer.attempts, answer.flight) = (flight.node, Some(flight.attempts), Some(flight));
+        answer = answer.by(flight);
     }
     Ok(answer)
 }
@@ -131,7 +131,7 @@ impl<'a> RpcContext<'a> {
     }
 
     pub(super) fn record(&self, logged: &mut LoggedRequest, flight: Flight) {
-        logged.flight = Some(flight);
+        logged.flight = Some(flight.clone());
         self.work.lock().unwrap_or_else(PoisonError::into_inner).push(flight);
     }
 
@@ -162,10 +162,8 @@ impl<'a> RpcContext<'a> {
 
     /// Who worked for this request, when it was one inference: an answer's head can name only one.
     pub(crate) fn worked(self) -> Option<Flight> {
-        match self.work.into_inner().unwrap_or_else(PoisonError::into_inner)[..] {
-            [only] => Some(only),
-            _ => None,
-        }
+        let mut work = self.work.into_inner().unwrap_or_else(PoisonError::into_inner);
+        work.pop().filter(|_| work.is_empty())
     }
 
     /// Takes `bytes` off what the results may have together.
@@ -198,13 +196,12 @@ impl RpcContext<'_> {
     }
 
     async fn run(&self, row: &Row, call: &Call<'_>) -> Outcome {
-        let cluster = &*self.shard.cluster;
         let shared = &*self.shard.shared;
         let given = match read(shared, self.caller, row, &Json(call.params))? {
             RpcCall::Query(query) => answer_query(self.shard, &query),
             RpcCall::Work(asked) => {
                 let deadline = asked.deadline(shared, self.arrived, self.timeout);
-                work(cluster, asked, deadline).await?
+                work(self.shard, asked, deadline).await?
             }
             RpcCall::Jobs(request) => {
                 RpcResult::Jobs(request.call(&self.shard.job_service(self.caller)).await?)
@@ -265,6 +262,7 @@ impl RpcContext<'_> {
             context: CallContext { traceparent, affinity: self.affinity.clone(), ..CallContext::default() },
             // Every call has one, whatever its method.
             has_permit: true,
+            is_local_only: extra.local_only,
             ..Envelope::new(self.arrived, shorter(self.timeout, extra.timeout()))
         };
         Inference::new(&self.shard.gateway, self.caller, envelope)
@@ -293,8 +291,8 @@ impl RpcContext<'_> {
         }
         let (request, id, wants) = request.into_parts();
         let outcome = self.inference(logged, &extra).infer(request).await;
-        let (reply, mut room) = outcome.map_err(|error| self.failed(logged, error))?;
-        self.record(logged, Flight::from(&reply.report));
+        let Inferred { reply, mut room, flight } = outcome.map_err(|error| self.failed(logged, error))?;
+        self.record(logged, flight);
         drop(made);
         let json_bytes = reply.payload.len().saturating_mul(oip::JSON_TIMES);
         let write = move || {
@@ -383,6 +381,8 @@ pub struct Extra {
     traceparent: Option<String>,
     #[serde(default)]
     pub(super) stream: bool,
+    #[serde(default)]
+    local_only: bool,
 }
 
 impl Extra {

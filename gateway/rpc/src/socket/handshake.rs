@@ -3,7 +3,7 @@
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header, request::Parts};
-use lineside_gateway_core::{errors::Rejection, headers::API_KEY, proxies::FORWARDED_FOR};
+use lineside_gateway_core::{errors::Rejection, headers::API_KEY, proxies::FORWARDED_FOR, routing::Egress};
 
 /// The one version of the protocol that there is.
 const VERSION: &str = "13";
@@ -58,6 +58,7 @@ pub(super) fn shown(headers: &HeaderMap) -> HeaderMap {
     [API_KEY, header::AUTHORIZATION, header::SEC_WEBSOCKET_PROTOCOL, FORWARDED_FOR]
         .into_iter()
         .flat_map(copy)
+        .chain(Egress::of(headers).headers())
         .collect()
 }
 

@@ -89,6 +89,10 @@ fn prediction() -> Value {
         "properties": {
             "model_name": text("The model that ran."),
             "model_version": text("The version that ran."),
+            "source": text("Who answered, if the model has a route: edge, UPSTREAM/MODEL or a local model."),
+            "reason": text("Why a target of the route was wanted."),
+            "unsure": {"type": "boolean", "description": "A rule of the route finds this prediction unsure."},
+            "job": text("The job that asks a target for a better prediction."),
             "labels": list_of("Label"),
             "boxes": list_of("Box"),
             "anomaly": {

@@ -1,0 +1,263 @@
+//! Calls one target, and checks that its response can stand in for the route's model.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use lineside_client::{InferCall, InferReply, TextCall, TextStream};
+use lineside_gateway_upstream::{
+    Forwarding, Upstream, UpstreamError, UpstreamFailure, UpstreamReply, UpstreamStream, conform,
+};
+use lineside_wire::{
+    CallContext, Executed, Fault, FaultCode, GenerateParams, GeneratedItem, InferParams, InferResult,
+    LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, PayloadBuilder, RunReport,
+};
+use tokio::time::Instant;
+
+use super::{Miss, Route, Target};
+use crate::{
+    body::Reservation,
+    errors::{excerpt, invalid, unknown_model},
+    gateway::Gateway,
+    inference::{infer_on_cluster, start_on_cluster},
+    shared::has_run,
+};
+
+/// Time to find out whether the link is down after a job's call has failed.
+const PROBE_WITHIN: Duration = Duration::from_secs(5);
+
+/// What the first token may take longer for each byte of the prompt, unless the caller named a timeout: 50 tokens a
+/// second, which a large model on a CPU manages.
+const PREFILL_PER_BYTE: Duration = Duration::from_millis(5);
+
+/// What the attempts of one request have in common.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt<'a> {
+    pub(crate) gateway: &'a Gateway,
+    pub(crate) route: &'a Route,
+    pub(crate) deadline: Instant,
+    pub(crate) context: &'a CallContext,
+    /// Gateways that have forwarded the request so far.
+    pub(crate) hops: u8,
+    pub(crate) is_job: bool,
+}
+
+/// The tokens of a generation, from a node or from an upstream.
+pub(crate) enum TokenStream {
+    Node(Box<TextStream>),
+    /// With the gateway that called it.
+    Upstream(Box<UpstreamStream>, NodeId),
+}
+
+impl TokenStream {
+    pub(crate) async fn next(&mut self) -> Result<Option<GeneratedItem>, Fault> {
+        match self {
+            Self::Node(stream) => stream.next().await.map_err(|error| error.fault()),
+            Self::Upstream(stream, _) => stream.next().await,
+        }
+    }
+
+    /// The member that did the work, and the attempts that it took.
+    pub(crate) fn worker(&self) -> (NodeId, u8) {
+        match self {
+            Self::Node(stream) => (stream.node, stream.attempts),
+            Self::Upstream(_, gateway) => (*gateway, 1),
+        }
+    }
+}
+
+impl Attempt<'_> {
+    /// Runs tensors or a task on `target`. The reply names the route's model.
+    pub(crate) async fn infer(
+        self,
+        target: &Target,
+        params: &InferParams,
+        payload: &PayloadBuilder,
+    ) -> Result<(InferReply, Reservation), Miss> {
+        let models = self.gateway.cluster.models();
+        let own = self.route.own(&models);
+        // A full or absent edge has not looked at the request.
+        let checked = match own {
+            Some(own) => check_inputs(own, params),
+            None => target.with_model(&models, |model| check_inputs(model, params)).unwrap_or(Ok(())),
+        };
+        checked?;
+        let mismatch = || target.mismatch(own?, &models, params.task);
+        if let Some(mismatch) = mismatch() {
+            target.description.refresh_soon();
+            return Err(unusable(target, &mismatch, Executed::No).into());
+        }
+        let (mut reply, room) = match &target.upstream {
+            Some(upstream) => self.infer_upstream(target, upstream, params, payload).await?,
+            None => self.infer_locally(target, params, payload).await?,
+        };
+        // Again, since the description is renewed when another version answers.
+        let problem = mismatch()
+            .or_else(|| conform::response(own, params, &reply.result.outputs, &reply.payload).err());
+        target.set_problem(problem.clone());
+        if let Some(problem) = problem {
+            return Err(unusable(target, &problem, Executed::Yes).into());
+        }
+        reply.result.model = self.route.model.clone();
+        Ok((reply, room))
+    }
+
+    async fn infer_locally(
+        self,
+        target: &Target,
+        params: &InferParams,
+        payload: &PayloadBuilder,
+    ) -> Result<(InferReply, Reservation), Fault> {
+        let params = InferParams { model: local_name(target)?, ..params.clone() };
+        let call = InferCall {
+            params,
+            payload: payload.clone(),
+            deadline: self.deadline,
+            context: self.context.clone(),
+        };
+        infer_on_cluster(self.gateway, call).await.map_err(|error| error.fault)
+    }
+
+    async fn infer_upstream(
+        self,
+        target: &Target,
+        upstream: &Arc<Upstream>,
+        params: &InferParams,
+        payload: &PayloadBuilder,
+    ) -> Result<(InferReply, Reservation), Miss> {
+        let Gateway { cluster, shared, .. } = self.gateway;
+        let room = Mutex::new(shared.bodies.reserve(0)?);
+        let reserve =
+            |bytes| room.lock().unwrap_or_else(PoisonError::into_inner).grow(bytes).map_err(has_run);
+        let mut context = self.context.clone();
+        let span = shared.trace_call(&target.name, &mut context);
+        let outcome = upstream.infer(params, payload, self.forwarding(target, &context, &reserve)).await;
+        if let Some(span) = span {
+            shared.traced_upstream(span, &upstream.config().name, outcome.as_ref().err());
+        }
+        let UpstreamReply { version, outputs, parameters, payload, took } = match outcome {
+            Ok(reply) => reply,
+            Err(error) => return Err(self.miss(target, upstream, error).await),
+        };
+        let mut room = room.into_inner().unwrap_or_else(PoisonError::into_inner);
+        room.cover(payload.len()).map_err(has_run)?;
+        if params.version.is_none() {
+            target.follow_version(version, self.deadline).await;
+        }
+        let version = version.unwrap_or(ModelVersion(1));
+        let report = RunReport {
+            node: shared.routing.own_id(&**cluster),
+            load: LoadReport::default(),
+            queue_us: 0,
+            run_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
+            attempts: 1,
+            batch: 1,
+        };
+        let result = InferResult { model: params.model.clone(), version, outputs, parameters };
+        Ok((InferReply { result, payload, report }, room))
+    }
+
+    /// Starts a generation on `target`, and waits for its first token.
+    pub(crate) async fn generate(self, target: &Target, call: &TextCall) -> Result<TokenStream, Miss> {
+        let Gateway { cluster, shared, .. } = self.gateway;
+        let Some(upstream) = &target.upstream else {
+            let params = GenerateParams { model: local_name(target)?, ..call.params.clone() };
+            let call = TextCall { params, known_at: None, ..call.clone() };
+            let stream = start_on_cluster(self.gateway, call).await.map_err(|error| error.fault)?;
+            return Ok(TokenStream::Node(Box::new(stream)));
+        };
+        let mut context = self.context.clone();
+        let span = shared.trace_call(&target.name, &mut context);
+        // A stream holds one event at a time.
+        let mut forwarding = self.forwarding(target, &context, &|_| Ok(()));
+        if call.waits_for_reading {
+            let prefill =
+                PREFILL_PER_BYTE.saturating_mul(u32::try_from(call.prompt.len()).unwrap_or(u32::MAX));
+            forwarding.deadline += prefill.min(shared.config().deadline_max.saturating_sub(call.patience));
+        }
+        let outcome = upstream.generate(&call.params, &call.prompt, call.patience, forwarding).await;
+        if let Some(span) = span {
+            shared.traced_upstream(span, &upstream.config().name, outcome.as_ref().err());
+        }
+        match outcome {
+            Ok(stream) => Ok(TokenStream::Upstream(Box::new(stream), shared.routing.own_id(&**cluster))),
+            Err(error) => Err(self.miss(target, upstream, error).await),
+        }
+    }
+
+    fn forwarding<'a>(
+        self,
+        target: &'a Target,
+        context: &'a CallContext,
+        reserve: &'a (dyn Fn(usize) -> Result<(), Fault> + Sync),
+    ) -> Forwarding<'a> {
+        Forwarding {
+            model: &target.config.model,
+            deadline: self.deadline,
+            hops: self.hops.saturating_add(1),
+            traceparent: context.traceparent.as_deref(),
+            body_bytes_max: self.gateway.shared.config().body_bytes_max,
+            reserve,
+        }
+    }
+
+    async fn miss(self, target: &Target, upstream: &Arc<Upstream>, error: UpstreamError) -> Miss {
+        if error.failure == UpstreamFailure::Missing {
+            // So that `status` shows it.
+            target.description.refresh_soon();
+        }
+        // A job that was in flight when the link went down waits like the others, and loses no attempt.
+        if self.is_job
+            && matches!(error.failure, UpstreamFailure::Timeout | UpstreamFailure::Failed)
+            && let Err(down) = upstream.probe(Instant::now() + PROBE_WITHIN).await
+            && matches!(down.failure, UpstreamFailure::Unavailable | UpstreamFailure::Timeout)
+        {
+            return Fault::new(FaultCode::Unreachable, down.fault.message).into();
+        }
+        error.into()
+    }
+}
+
+fn local_name(target: &Target) -> Result<ModelName, Fault> {
+    target.name.parse().map_err(|_| unknown_model(&target.name, None))
+}
+
+fn unusable(target: &Target, problem: &str, executed: Executed) -> Fault {
+    let text = format!("{} cannot stand in for this model: {problem}", target.name);
+    Fault { executed, ..Fault::new(FaultCode::InferenceFailed, text) }
+}
+
+/// Rejects tensors that certainly do not fit the model's inputs. What depends on the server is left to it.
+fn check_inputs(model: &ModelInfo, params: &InferParams) -> Result<(), Fault> {
+    if params.task.is_some() || model.inputs.is_empty() {
+        return Ok(());
+    }
+    for input in &params.inputs {
+        let name = excerpt(&input.name);
+        let Some(spec) = model.inputs.iter().find(|spec| spec.name == input.name) else {
+            let names: Vec<_> = model.inputs.iter().map(|spec| spec.name.as_str()).collect();
+            return Err(invalid(format!(
+                "{} has no input {name:?}: it takes {}",
+                params.model,
+                names.join(", ")
+            )));
+        };
+        let dims = &input.shape;
+        let is_dim =
+            |(wanted, given): (&i64, &u64)| u64::try_from(*wanted).ok().is_none_or(|wanted| wanted == *given);
+        // Servers differ in how they declare scalars and tensors of unknown rank.
+        let fits = if dims.len() == spec.shape.len() {
+            spec.shape.iter().zip(dims).all(is_dim)
+        } else {
+            spec.shape.len() <= 1
+        };
+        if input.datatype != spec.datatype || !fits {
+            return Err(invalid(format!(
+                "the input {name:?} of {} must be {} {:?}, and is {} {dims:?}",
+                params.model, spec.datatype, spec.shape, input.datatype
+            )));
+        }
+    }
+    Ok(())
+}

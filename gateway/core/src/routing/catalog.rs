@@ -1,0 +1,227 @@
+//! What is known of the models at upstreams, and how routed models appear in the model lists.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use arc_swap::ArcSwapOption;
+use futures_util::future::{join, join_all};
+use lineside_gateway_upstream::{UpstreamError, UpstreamFailure};
+use lineside_wire::{ModelInfo, ModelState, ModelVersion};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
+
+use super::{Route, Routing, Target};
+use crate::{gateway::Gateway, models};
+
+/// Longest wait for a model's description.
+const DESCRIBE_WITHIN: Duration = Duration::from_secs(10);
+
+/// The pause between two requests for one description: the first, and the longest after doubling. Another cluster blocks
+/// a client that sends a wrong key ten times a minute.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// What an upstream last said of a target's model.
+#[derive(Default)]
+pub(super) struct Description {
+    model: ArcSwapOption<ModelInfo>,
+    /// Why there is none, where the upstream's own status does not say it.
+    error: ArcSwapOption<String>,
+    stale: Notify,
+    /// When a response of another version last renewed it.
+    followed: Mutex<Option<Instant>>,
+}
+
+impl Description {
+    pub(super) fn model(&self) -> Option<Arc<ModelInfo>> {
+        self.model.load_full()
+    }
+
+    pub(super) fn error(&self) -> Option<String> {
+        self.error.load_full().map(Arc::unwrap_or_clone)
+    }
+
+    pub(super) fn refresh_soon(&self) {
+        self.stale.notify_one();
+    }
+}
+
+/// Probes unavailable upstreams and fetches descriptions, for as long as the gateway runs.
+pub async fn run(routing: &Routing) {
+    loop {
+        let table = routing.table.load_full();
+        let probes = table.upstreams.iter().map(|upstream| Arc::clone(upstream).maintain());
+        let targets = table.routes.values().flat_map(|route| &route.targets);
+        let descriptions =
+            targets.filter(|target| target.upstream.is_some()).map(|target| target.keep_described());
+        tokio::select! {
+            () = routing.reloaded.notified() => {}
+            _ = join(join_all(probes), join_all(descriptions)), if !table.upstreams.is_empty() => {}
+        }
+    }
+}
+
+impl Target {
+    async fn keep_described(&self) {
+        let mut pause = PAUSE_MIN;
+        loop {
+            if self.description.model().is_some() && self.description.error().is_none() {
+                self.description.stale.notified().await;
+                pause = PAUSE_MIN;
+            }
+            // While the link is down, nothing is sent, and so there is no reason to wait longer.
+            if self.is_reachable() {
+                self.describe(Instant::now() + DESCRIBE_WITHIN).await;
+                sleep(pause).await;
+                pause = PAUSE_MAX.min(2 * pause);
+            } else {
+                sleep(PAUSE_MIN).await;
+                self.description.refresh_soon();
+            }
+        }
+    }
+
+    async fn describe(&self, deadline: Instant) {
+        if let Some(upstream) = &self.upstream {
+            self.described(upstream.describe(&self.config.model, deadline).await);
+        }
+    }
+
+    /// Records the upstream's description. An old one outlasts a failure.
+    pub(super) fn described(&self, outcome: Result<ModelInfo, UpstreamError>) {
+        let error = match outcome {
+            Ok(model) => {
+                self.description.model.store(Some(Arc::new(model)));
+                None
+            }
+            // These say nothing of the model, and the upstream's own status shows them.
+            Err(UpstreamError {
+                failure: UpstreamFailure::Unavailable | UpstreamFailure::Timeout | UpstreamFailure::Full,
+                ..
+            }) => return,
+            Err(error) => Some(error.fault.message),
+        };
+        self.description.error.store(error.map(Arc::new));
+    }
+
+    /// Renews the description if a response came from another version, which may have other labels.
+    pub(super) async fn follow_version(&self, version: Option<ModelVersion>, deadline: Instant) {
+        let known = self.description.model().map(|model| model.version);
+        if version.is_none() || version == known {
+            return;
+        }
+        let now = Instant::now();
+        {
+            // During a canary rollout there, two versions answer in turn.
+            let mut followed = self.description.followed.lock().unwrap_or_else(PoisonError::into_inner);
+            if followed.is_some_and(|at| now < at + PAUSE_MIN) {
+                return;
+            }
+            *followed = Some(now);
+        }
+        // The response is there already, and must still reach its caller.
+        self.describe(now + deadline.saturating_duration_since(now) / 2).await;
+    }
+
+    fn is_reachable(&self) -> bool {
+        self.upstream.as_ref().is_none_or(|upstream| upstream.status().urls_available > 0)
+    }
+}
+
+impl Route {
+    /// Returns the entry of a model that only this route provides.
+    fn listed(&self, models: &[ModelInfo]) -> Option<ModelInfo> {
+        if models.iter().any(|model| model.name == self.model) {
+            return None;
+        }
+        let first = self.stand_ins().next()?;
+        let described = self.stand_ins().find_map(|target| target.with_model(models, ModelInfo::clone));
+        let is_ready = self.is_ready(models);
+        let unavailable = || format!("its target {} does not answer: see `lineside upstreams`", first.name);
+        let ModelInfo { version, inputs, outputs, tasks, engine, .. } =
+            described.unwrap_or_else(|| ModelInfo {
+                name: self.model.clone(),
+                version: ModelVersion(1),
+                state: ModelState::Unavailable,
+                reason: None,
+                inputs: Vec::new(),
+                outputs: Vec::new(),
+                slots: 0,
+                tasks: Vec::new(),
+                engine: None,
+            });
+        Some(ModelInfo {
+            name: self.model.clone(),
+            version,
+            state: if is_ready { ModelState::Ready } else { ModelState::Unavailable },
+            reason: (!is_ready).then(unavailable),
+            inputs,
+            outputs,
+            slots: 0,
+            tasks,
+            engine,
+        })
+    }
+
+    /// Whether a target would answer now in place of the model.
+    fn is_ready(&self, models: &[ModelInfo]) -> bool {
+        let is_there = |target: &Target| {
+            target.with_model(models, |_| ()).is_some() && target.description.error().is_none()
+        };
+        self.stand_ins().any(|target| is_there(target) && target.is_reachable())
+    }
+}
+
+impl Gateway {
+    /// Returns the models of the cluster and those that only a route provides, by name and version.
+    pub fn models(&self) -> Arc<[ModelInfo]> {
+        self.shared.routing.models(self.cluster.models())
+    }
+
+    /// Returns a list in which to find this one model: cheaper than [`Self::models`].
+    pub fn models_for(&self, name: &str) -> Arc<[ModelInfo]> {
+        let models = self.cluster.models();
+        let routed = self.shared.routing.route(name).and_then(|route| route.listed(&models));
+        routed.map_or(models, |routed| Arc::new([routed]))
+    }
+
+    /// Whether a request for this listed model would be answered now, by a node or by a target.
+    pub fn is_ready(&self, model: &ModelInfo) -> bool {
+        let route = || self.shared.routing.route(model.name.as_str());
+        models::takes_requests(model) || route().is_some_and(|route| route.is_ready(&self.cluster.models()))
+    }
+
+    /// Returns how many jobs the targets of a model that no node serves can take now.
+    pub fn routed_capacity(&self, model: &str) -> usize {
+        let Some(route) = self.shared.routing.route(model) else { return 0 };
+        if route.own(&self.cluster.models()).is_some() {
+            return 0;
+        }
+        // Half of an upstream's concurrency stays free for callers who wait.
+        let capacity = |target: &Target| match &target.upstream {
+            Some(upstream) => {
+                upstream.capacity().saturating_sub(upstream.config().concurrency_max as usize / 2)
+            }
+            None => self.cluster.sessions(&target.name).spare(),
+        };
+        route.stand_ins().map(capacity).max().unwrap_or_default()
+    }
+}
+
+impl Routing {
+    /// Adds the models that only a route provides to those of the cluster.
+    pub fn models(&self, models: Arc<[ModelInfo]>) -> Arc<[ModelInfo]> {
+        let mut all: Vec<_> =
+            self.table.load().routes.values().filter_map(|route| route.listed(&models)).collect();
+        if all.is_empty() {
+            return models;
+        }
+        all.extend_from_slice(&models);
+        all.sort_by(|one, other| (&one.name, one.version).cmp(&(&other.name, other.version)));
+        all.into()
+    }
+}

@@ -1,0 +1,171 @@
+//! Test requests with made-up input, for `lineside upstreams --check`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use lineside_client::TextCall;
+use lineside_gateway_upstream::config::TargetConfig;
+use lineside_wire::{
+    CallContext, Datatype, Fault, FaultCode, GenerateParams, InferParams, ModelInfo, ModelName, Parameters,
+    PayloadBuilder, Task, TensorHeader, TensorSpec, bytes_tensor,
+};
+use tokio::time::Instant;
+
+use super::{Attempt, Route, Target};
+use crate::{errors::invalid, gateway::Gateway, models::PredictKind};
+
+/// A gray image of 64 by 64 pixels, as PNG.
+const IMAGE: &[u8] = include_bytes!("check.png");
+
+/// Largest made-up tensor: a description from outside must not take the gateway's memory.
+const TENSOR_BYTES_MAX: u64 = 32 << 20;
+
+/// The result of a test request to a target.
+pub struct TargetCheck {
+    pub model: ModelName,
+    pub target: TargetConfig,
+    pub took: Duration,
+    /// What was sent and came back, or what is wrong.
+    pub outcome: Result<String, String>,
+}
+
+/// Sends a test request with made-up input to each target of this upstream, or of all.
+pub async fn check(gateway: &Gateway, upstream: Option<&str>, deadline: Instant) -> Vec<TargetCheck> {
+    let table = gateway.shared.routing.table.load_full();
+    // One upstream's targets in turn, so that the check stays within its concurrency limit.
+    let names = table.upstreams.iter().map(|upstream| Some(upstream.config().name.as_str())).chain([None]);
+    let checks = names.filter(|name| upstream.is_none() || *name == upstream).map(|name| {
+        check_all(gateway, table.routes.values().map(|route| &**route).collect(), name, deadline)
+    });
+    join_all(checks.collect::<Vec<_>>()).await.into_iter().flatten().collect()
+}
+
+async fn check_all(
+    gateway: &Gateway,
+    routes: Vec<&Route>,
+    upstream: Option<&str>,
+    deadline: Instant,
+) -> Vec<TargetCheck> {
+    let (context, mut checks) = (CallContext::default(), Vec::new());
+    for route in routes {
+        for target in &route.targets {
+            if target.config.upstream.as_deref() != upstream {
+                continue;
+            }
+            let attempt = Attempt { gateway, route, deadline, context: &context, hops: 0, is_job: false };
+            let begun = Instant::now();
+            let outcome = check_one(attempt, target).await.map_err(|fault| fault.message);
+            let (model, target) = (route.model.clone(), target.config.clone());
+            checks.push(TargetCheck { model, target, took: begun.elapsed(), outcome });
+        }
+    }
+    checks
+}
+
+async fn check_one(attempt: Attempt<'_>, target: &Target) -> Result<String, Fault> {
+    let models = attempt.gateway.cluster.models();
+    let described = match &target.upstream {
+        Some(upstream) => {
+            let model = upstream.describe(&target.config.model, attempt.deadline).await;
+            target.described(model.clone());
+            model.map_err(|error| error.fault)?
+        }
+        None => crate::models::find(&models, &target.name, None)?.clone(),
+    };
+    // Callers send what the route's model takes.
+    let own = attempt.route.own(&models);
+    let model = own.unwrap_or(&described);
+    if model.engine.as_ref().is_some_and(|engine| engine.text.is_some()) {
+        return match generate(attempt, target).await {
+            // OpenAI's model list does not say whether a model generates or embeds.
+            Err(fault) if model.tasks.contains(&Task::Embed) => {
+                infer(attempt, target, model, &described).await.map_err(|_| fault)
+            }
+            generated => generated,
+        };
+    }
+    match infer(attempt, target, model, &described).await {
+        Err(fault) if fault.code == FaultCode::InvalidParams => {
+            Ok(format!("the model is there, but no valid input could be made up: {}", fault.message))
+        }
+        inferred => inferred,
+    }
+}
+
+async fn generate(attempt: Attempt<'_>, target: &Target) -> Result<String, Fault> {
+    let call = TextCall {
+        params: GenerateParams { max_tokens: Some(1), ..GenerateParams::new(attempt.route.model.clone()) },
+        prompt: Bytes::from_static(br#"{"messages":[{"role":"user","content":"Hello"}]}"#),
+        patience: attempt.deadline.saturating_duration_since(Instant::now()),
+        waits_for_reading: false,
+        context: CallContext::default(),
+        known_at: None,
+        has_schema: false,
+    };
+    let mut stream = attempt.generate(target, &call).await.map_err(|miss| miss.fault)?;
+    while stream.next().await?.is_some() {}
+    Ok("generated one token".to_owned())
+}
+
+async fn infer(
+    attempt: Attempt<'_>,
+    target: &Target,
+    model: &ModelInfo,
+    described: &ModelInfo,
+) -> Result<String, Fault> {
+    let task = model.tasks.iter().copied().find(|task| described.tasks.contains(task));
+    let document: Option<(&str, &[u8])> = match (task, PredictKind::of(model)) {
+        (Some(Task::Embed), _) => Some((Task::TEXT, b"Hello")),
+        (Some(Task::Predict), Some(PredictKind::Image)) => Some((Task::IMAGE, IMAGE)),
+        (Some(Task::Predict), Some(PredictKind::Text)) => Some((Task::DOCUMENT, b"Hello")),
+        (Some(Task::Predict), Some(PredictKind::Rerank)) => {
+            Some((Task::DOCUMENT, br#"{"query":"a","documents":["b"]}"#))
+        }
+        (Some(Task::Predict), Some(PredictKind::Table) | None) | (None, _) => None,
+    };
+    let (task, inputs, done) = match document {
+        Some((name, element)) => {
+            let spec = TensorSpec { name: name.to_owned(), datatype: Datatype::Bytes, shape: vec![1] };
+            (task, vec![made_up(&spec, element)?], format!("answered a made-up {name}"))
+        }
+        None => {
+            let specs = if model.inputs.is_empty() { &described.inputs } else { &model.inputs };
+            let inputs = specs.iter().map(|spec| made_up(spec, b"0")).collect::<Result<_, _>>()?;
+            (None, inputs, "answered tensors of zeros".to_owned())
+        }
+    };
+    let (inputs, tensors): (Vec<_>, Vec<_>) = inputs.into_iter().unzip();
+    let mut payload = PayloadBuilder::new();
+    tensors.into_iter().for_each(|tensor| payload.push(tensor));
+    let params = InferParams {
+        model: attempt.route.model.clone(),
+        version: None,
+        inputs,
+        outputs: Vec::new(),
+        parameters: Parameters::new(),
+        task,
+        classification: Default::default(),
+    };
+    attempt.infer(target, &params, &payload).await.map(|_| done).map_err(|miss| miss.fault)
+}
+
+/// A tensor of zeros, or of this `element` for BYTES. Variable dimensions are 1.
+fn made_up(spec: &TensorSpec, element: &[u8]) -> Result<(TensorHeader, Bytes), Fault> {
+    let shape: Vec<u64> = spec.shape.iter().map(|dim| u64::try_from(*dim).unwrap_or(1)).collect();
+    let one = match spec.datatype.width() {
+        Some(width) => vec![0; width],
+        None => bytes_tensor([element]).unwrap_or_default(),
+    };
+    let count = shape.iter().try_fold(1, |count: u64, dim| count.checked_mul(*dim));
+    let count = count.filter(|count| count.saturating_mul(one.len() as u64) <= TENSOR_BYTES_MAX);
+    let count = count.ok_or_else(|| invalid(format!("the input {} is too large", spec.name)))?;
+    let bytes = Bytes::from(one.repeat(usize::try_from(count).unwrap_or_default()));
+    let header = TensorHeader {
+        name: spec.name.clone(),
+        datatype: spec.datatype,
+        shape,
+        byte_length: bytes.len() as u64,
+    };
+    Ok((header, bytes))
+}

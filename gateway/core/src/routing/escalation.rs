@@ -1,0 +1,233 @@
+//! Asks a target about a prediction that is unsure, or was drawn for an audit: at once, or as a job.
+
+use std::{sync::Weak, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, Method, header};
+use lineside_client::InferReply;
+use lineside_gateway_upstream::{
+    config::{Reason, UnsureMode},
+    unsure,
+};
+use lineside_jobs::{NewJob, Owner, Request};
+use lineside_wire::{Fault, FaultCode, InferParams, ModelInfo, Parameter, PayloadBuilder, Task};
+use tokio::time::{Instant, timeout_at};
+
+use super::{Attempt, Egress, Route, Source, Target};
+use crate::{body::Reservation, errors::invalid, worker_pool};
+
+/// Marks a job as an escalation: `REASON TARGET DECISION`. Jobs never keep a client's header of this name.
+const ESCALATION: HeaderName = HeaderName::from_static("x-lineside-escalation");
+
+/// A target gets this much less than the request's deadline, or a tenth of it: the edge's prediction must still arrive.
+const MARGIN_MAX: Duration = Duration::from_millis(250);
+
+/// Longest time that the edge's prediction waits for its job to be stored.
+const SUBMIT_WITHIN: Duration = Duration::from_millis(500);
+
+/// Shortest pause of a job whose target cannot take it: each look reads its image from the disk.
+const JOB_PAUSE_MS: u64 = 5_000;
+
+/// The job's side of an escalation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Escalation {
+    reason: Reason,
+    target: String,
+    /// What the edge had decided.
+    decision: String,
+}
+
+impl Escalation {
+    /// Reads the headers of a job that runs.
+    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
+        let (reason, rest) = headers.get(ESCALATION)?.to_str().ok()?.split_once(' ')?;
+        let (target, decision) = rest.split_once(' ').unwrap_or((rest, ""));
+        let reason = Reason::ALL.into_iter().find(|known| known.name() == reason)?;
+        Some(Self { reason, target: target.to_owned(), decision: decision.to_owned() })
+    }
+
+    /// Asks the target, if the route and the caller still allow it.
+    pub(crate) async fn run(
+        &self,
+        attempt: Attempt<'_>,
+        request: Prediction<'_>,
+    ) -> Result<(InferReply, Reservation, Source), Fault> {
+        let target = attempt.route.target(&self.target).ok_or_else(|| self.without_route())?;
+        if let Some(why) = request.egress.prohibition().filter(|_| target.upstream.is_some()) {
+            return Err(Fault::new(
+                FaultCode::PermissionDenied,
+                format!("{} was not asked: {why}", self.target),
+            ));
+        }
+        match attempt.infer(target, request.params, request.payload).await {
+            Ok((reply, room)) => {
+                target.count_answer(self.reason);
+                target.count_comparison(decision(&reply).await == self.decision);
+                Ok((reply, room, Source::of(target, self.reason)))
+            }
+            Err(miss) => {
+                target.count_failure();
+                let wait = miss.fault.retry_after_ms.unwrap_or_default().max(JOB_PAUSE_MS);
+                Err(miss.fault.retry_after_ms(wait))
+            }
+        }
+    }
+
+    /// The fault for a job whose permission has been withdrawn in the settings.
+    pub(crate) fn without_route(&self) -> Fault {
+        invalid(format!("this job was to ask {}, which is no longer a target of its model", self.target))
+    }
+}
+
+/// A request for a prediction.
+#[derive(Clone, Copy)]
+pub(crate) struct Prediction<'a> {
+    pub(crate) params: &'a InferParams,
+    pub(crate) payload: &'a PayloadBuilder,
+    pub(crate) egress: Egress,
+    pub(crate) owner: Owner,
+}
+
+impl Route {
+    /// Whether any target judges predictions.
+    pub(crate) fn escalates(&self) -> bool {
+        self.targets
+            .iter()
+            .any(|target| target.is_for(Reason::Unsure) || target.config.unsure.audit_share > 0.0)
+    }
+
+    /// Returns the params with which a node's prediction can be judged by this route's rules.
+    pub(crate) fn prepared(&self, params: &InferParams, models: &[ModelInfo]) -> InferParams {
+        let mut params = params.clone();
+        if let Some(own) = self.own(models) {
+            let judges = self.targets.iter().filter(|target| target.is_for(Reason::Unsure));
+            unsure::prepare(judges.map(|target| &target.config.unsure), own, &mut params.parameters);
+        }
+        params
+    }
+}
+
+/// Lets each target judge the best prediction so far, and returns the best one at the end.
+pub(crate) async fn escalate(
+    attempt: Attempt<'_>,
+    request: Prediction<'_>,
+    (mut reply, mut room, mut source): (InferReply, Reservation, Source),
+) -> (InferReply, Reservation, Source) {
+    let margin = MARGIN_MAX.min(attempt.deadline.saturating_duration_since(Instant::now()) / 10);
+    let attempt = Attempt { deadline: attempt.deadline - margin, ..attempt };
+    // A target that answered for the edge is not asked twice, nor is one before it.
+    let targets = &attempt.route.targets;
+    let first = targets.iter().position(|target| target.name == source.name).map_or(0, |at| at + 1);
+    for target in &targets[first..] {
+        let Some(reason) = judge(target, &reply).await else { continue };
+        if reason == Reason::Unsure {
+            (source.is_unsure, source.reason) = (true, source.reason.or(Some(reason)));
+        }
+        if source.job.is_some() || target.upstream.is_some() && request.egress.prohibition().is_some() {
+            continue;
+        }
+        if target.config.unsure.mode == UnsureMode::Job {
+            source.job = submit(attempt, request, target, reason, &reply).await;
+            source.reason = source.reason.or(source.job.is_some().then_some(reason));
+            continue;
+        }
+        // A later rule may judge a local target's candidates, too.
+        let prepared = target
+            .upstream
+            .is_none()
+            .then(|| attempt.route.prepared(request.params, &attempt.gateway.cluster.models()));
+        match attempt.infer(target, prepared.as_ref().unwrap_or(request.params), request.payload).await {
+            Ok(better) => {
+                target.count_answer(reason);
+                target.count_comparison(decision(&better.0).await == decision(&reply).await);
+                ((reply, room), source) = (better, Source::of(target, reason));
+            }
+            Err(miss) => {
+                target.count_failure();
+                tracing::debug!(target = target.name, error = miss.fault.message, "an escalation failed");
+            }
+        }
+    }
+    unsure::clean(&mut reply.result.parameters);
+    (reply, room, source)
+}
+
+async fn judge(target: &Target, reply: &InferReply) -> Option<Reason> {
+    let rule = target.config.unsure;
+    if target.is_for(Reason::Unsure) {
+        let (document, parameters) = (document(reply), reply.result.parameters.clone());
+        if worker_pool::run(document.len(), move || unsure::is_unsure(&rule, &document, &parameters)).await {
+            return Some(Reason::Unsure);
+        }
+    }
+    (rand::random::<f64>() < rule.audit_share).then_some(Reason::Audit)
+}
+
+async fn decision(reply: &InferReply) -> String {
+    let document = document(reply);
+    worker_pool::run(document.len(), move || unsure::decision(&document)).await
+}
+
+/// The JSON of a prediction: the one element of the one output.
+fn document(reply: &InferReply) -> Bytes {
+    element(&reply.payload)
+}
+
+/// The only element of a BYTES tensor, without the length before it.
+fn element(tensor: &Bytes) -> Bytes {
+    tensor.slice(size_of::<u32>().min(tensor.len())..)
+}
+
+/// Stores the job that asks `target`, and returns its id.
+async fn submit(
+    attempt: Attempt<'_>,
+    request: Prediction<'_>,
+    target: &Target,
+    reason: Reason,
+    reply: &InferReply,
+) -> Option<String> {
+    let shared = &attempt.gateway.shared;
+    let store = shared.routing.jobs.get().and_then(Weak::upgrade)?;
+    let mut stored = stored_request(request);
+    let escalation = format!("{} {} {}", reason.name(), target.name, decision(reply).await);
+    stored.headers.push((ESCALATION.to_string(), escalation));
+    let model = request.params.model.to_string();
+    let job = NewJob { owner: request.owner, model, request: stored, ..NewJob::default() };
+    let deadline = attempt.deadline.min(Instant::now() + SUBMIT_WITHIN);
+    // After a timeout the job is stored all the same, and only its id is not known.
+    let submitted = timeout_at(deadline, store.submit(job, shared.now_ms())).await.ok()?;
+    let problem = submitted.as_ref().err().map(|error| format!("its jobs cannot be stored: {error}"));
+    if problem.is_some() {
+        target.count_failure();
+    }
+    target.set_problem(problem);
+    submitted.ok().map(|job| job.name().to_string())
+}
+
+/// The HTTP request for the same prediction.
+fn stored_request(Prediction { params, payload, egress, .. }: Prediction<'_>) -> Request {
+    let mut content_type = "application/octet-stream";
+    let mut query = Vec::new();
+    for (name, value) in &params.parameters {
+        match (name.as_str(), value) {
+            (Task::CONTENT_TYPE, Parameter::Text(media)) => content_type = media,
+            ("top_k" | "threshold" | "heatmap", value) => {
+                query.extend(serde_json::to_string(value).map(|value| format!("{name}={value}")));
+            }
+            _ => {}
+        }
+    }
+    let body = match &payload.clone().into_chunks()[..] {
+        [length, element] if length.len() == size_of::<u32>() => element.clone(),
+        chunks => element(&chunks.concat().into()),
+    };
+    let mut headers = vec![(header::CONTENT_TYPE.to_string(), content_type.to_owned())];
+    headers.extend(egress.stored());
+    let target = format!("/v2/models/{}/predict?{}", params.model, query.join("&"));
+    Request {
+        method: Method::POST.to_string(),
+        target: target.trim_end_matches('?').to_owned(),
+        headers,
+        body,
+    }
+}

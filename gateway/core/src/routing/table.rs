@@ -1,0 +1,237 @@
+//! The routes in force, with their counters.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use arc_swap::ArcSwapOption;
+use lineside_gateway_upstream::{
+    Upstream,
+    budget::Budgets,
+    config::{Reason, RouteConfig, RoutingConfig, TargetConfig, UnsureMode},
+    conform, unsure,
+};
+use lineside_wire::{ModelInfo, ModelName, ModelState, Task};
+
+use super::{Source, catalog::Description};
+use crate::models;
+
+#[derive(Default)]
+pub(super) struct RouteTable {
+    pub(super) upstreams: Vec<Arc<Upstream>>,
+    pub(super) routes: BTreeMap<String, Arc<Route>>,
+}
+
+/// The targets of one model.
+pub(crate) struct Route {
+    pub(crate) model: ModelName,
+    pub(crate) targets: Vec<Arc<Target>>,
+    /// The source of nearly all its responses, made once.
+    pub(crate) edge: Arc<Source>,
+    requests: Arc<AtomicU64>,
+}
+
+/// One alternative to a route's model.
+pub(crate) struct Target {
+    pub(crate) config: TargetConfig,
+    /// `UPSTREAM/MODEL`, or the local model's name.
+    pub(crate) name: String,
+    /// `None` is the cluster itself.
+    pub(crate) upstream: Option<Arc<Upstream>>,
+    pub(super) description: Description,
+    /// What was wrong with its last response or job, if the upstream's own status does not show it.
+    pub(super) last_problem: ArcSwapOption<String>,
+    counts: Arc<TargetCounts>,
+}
+
+#[derive(Default)]
+struct TargetCounts {
+    answered: [AtomicU64; Reason::ALL.len()],
+    failed: AtomicU64,
+    compared: AtomicU64,
+    disagreed: AtomicU64,
+}
+
+/// A route's counts since the start.
+pub struct RouteStatus {
+    pub model: ModelName,
+    /// Requests for the model, whoever answered.
+    pub requests: u64,
+    pub targets: Vec<TargetStatus>,
+}
+
+/// A target's counts since the start.
+pub struct TargetStatus {
+    pub config: TargetConfig,
+    /// Responses that it gave, for each of [`Reason::ALL`].
+    pub answered: [(Reason, u64); 6],
+    /// Attempts without a usable response.
+    pub failed: u64,
+    /// Predictions that were compared with the edge's, and those of them that disagreed.
+    pub compared: u64,
+    pub disagreed: u64,
+    /// What keeps it from answering, beside its upstream's problem.
+    pub problem: Option<String>,
+}
+
+impl RouteTable {
+    /// Returns the table for other settings. What is unchanged keeps its connections, circuit breakers and counts.
+    pub(super) fn next(&self, config: &RoutingConfig, budgets: &Budgets) -> Self {
+        let upstreams = config.upstreams.iter().map(|upstream| {
+            let unchanged = self.upstreams.iter().find(|known| known.config() == upstream).cloned();
+            unchanged.unwrap_or_else(|| Upstream::new(upstream.clone(), budgets.of(upstream)))
+        });
+        let upstreams: Vec<_> = upstreams.collect();
+        let routes = config.routes.iter().map(|route| {
+            let name = route.model.as_str();
+            (name.to_owned(), Arc::new(Route::new(route, &upstreams, self.routes.get(name).map(Arc::as_ref))))
+        });
+        Self { routes: routes.collect(), upstreams }
+    }
+}
+
+impl Route {
+    fn new(config: &RouteConfig, upstreams: &[Arc<Upstream>], before: Option<&Self>) -> Self {
+        let target = |config: &TargetConfig| {
+            let upstream = match &config.upstream {
+                Some(name) => Some(Arc::clone(upstreams.iter().find(|known| known.config().name == *name)?)),
+                None => None,
+            };
+            let name = config.to_string();
+            let before = before.and_then(|route| route.target(&name));
+            let is_same = |known: &&Arc<Target>| {
+                known.config == *config
+                    && known.upstream.as_ref().map(Arc::as_ptr) == upstream.as_ref().map(Arc::as_ptr)
+            };
+            if let Some(unchanged) = before.filter(is_same) {
+                return Some(Arc::clone(unchanged));
+            }
+            Some(Arc::new(Target {
+                config: config.clone(),
+                name,
+                upstream,
+                description: Description::default(),
+                last_problem: ArcSwapOption::empty(),
+                counts: before.map(|known| Arc::clone(&known.counts)).unwrap_or_default(),
+            }))
+        };
+        Self {
+            model: config.model.clone(),
+            targets: config.targets.iter().filter_map(target).collect(),
+            edge: Arc::new(Source::edge()),
+            requests: before.map(|route| Arc::clone(&route.requests)).unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn count_request(&self) {
+        self.requests.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn target(&self, name: &str) -> Option<&Arc<Target>> {
+        self.targets.iter().find(|target| target.name == name)
+    }
+
+    /// The targets that answer while no node serves the model.
+    pub(super) fn stand_ins(&self) -> impl Iterator<Item = &Target> {
+        self.targets.iter().map(Arc::as_ref).filter(|target| target.is_for(Reason::Missing))
+    }
+
+    /// The route's own model, if a node serves it.
+    pub(super) fn own<'a>(&self, models: &'a [ModelInfo]) -> Option<&'a ModelInfo> {
+        ready(models, self.model.as_str())
+    }
+
+    pub(super) fn status(&self, models: &[ModelInfo], has_jobs: bool) -> RouteStatus {
+        let status = |target: &Arc<Target>| {
+            let counts = &target.counts;
+            TargetStatus {
+                config: target.config.clone(),
+                answered: Reason::ALL.map(|reason| (reason, counts.answered[reason as usize].load(Relaxed))),
+                failed: counts.failed.load(Relaxed),
+                compared: counts.compared.load(Relaxed),
+                disagreed: counts.disagreed.load(Relaxed),
+                problem: self.problem(target, models, has_jobs),
+            }
+        };
+        let targets = self.targets.iter().map(status).collect();
+        RouteStatus { model: self.model.clone(), requests: self.requests.load(Relaxed), targets }
+    }
+
+    fn problem(&self, target: &Target, models: &[ModelInfo], has_jobs: bool) -> Option<String> {
+        let own = self.own(models);
+        let absent = || {
+            let is_absent = target.upstream.is_none() && models::find(models, &target.name, None).is_err();
+            is_absent.then(|| format!("no node has the model {}: push it, or correct the route", target.name))
+        };
+        let without_jobs = || {
+            let is_lacking = target.config.unsure.mode == UnsureMode::Job && !has_jobs;
+            is_lacking.then(|| {
+                "this gateway accepts no jobs: enable them, or use unsure_mode = \"wait\"".to_owned()
+            })
+        };
+        let rule = || unsure::mismatch(&target.config.unsure, own.filter(|_| target.is_for(Reason::Unsure))?);
+        let last = || target.last_problem.load_full().map(Arc::unwrap_or_clone);
+        absent()
+            .or_else(|| target.description.error())
+            .or_else(without_jobs)
+            .or_else(rule)
+            .or_else(|| target.mismatch(own?, models, own?.tasks.first().copied()))
+            .or_else(last)
+    }
+}
+
+impl Target {
+    pub(crate) fn is_for(&self, reason: Reason) -> bool {
+        self.config.when.contains(&reason)
+    }
+
+    /// Calls `read` with what is known of the target's model.
+    pub(super) fn with_model<T>(
+        &self,
+        models: &[ModelInfo],
+        read: impl FnOnce(&ModelInfo) -> T,
+    ) -> Option<T> {
+        match self.upstream {
+            Some(_) => self.description.model().as_deref().map(read),
+            None => ready(models, &self.name).map(read),
+        }
+    }
+
+    /// Returns why the target's model cannot stand in for `own` in requests with this task.
+    pub(super) fn mismatch(
+        &self,
+        own: &ModelInfo,
+        models: &[ModelInfo],
+        task: Option<Task>,
+    ) -> Option<String> {
+        self.with_model(models, |model| conform::models(own, model, task).err())?
+    }
+
+    pub(crate) fn count_answer(&self, reason: Reason) {
+        self.counts.answered[reason as usize].fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn count_failure(&self) {
+        self.counts.failed.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn count_comparison(&self, agrees: bool) {
+        self.counts.compared.fetch_add(1, Relaxed);
+        self.counts.disagreed.fetch_add((!agrees).into(), Relaxed);
+    }
+
+    pub(super) fn set_problem(&self, problem: Option<String>) {
+        if problem.is_some() || self.last_problem.load().is_some() {
+            self.last_problem.store(problem.map(Arc::new));
+        }
+    }
+}
+
+fn ready<'a>(models: &'a [ModelInfo], name: &str) -> Option<&'a ModelInfo> {
+    let named = models.iter().filter(|model| model.name.as_str() == name && model.state == ModelState::Ready);
+    named.max_by_key(|model| model.version)
+}
