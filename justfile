@@ -6,7 +6,7 @@ check: fmt deny alerts
     target/debug/lineside runtime install
     # By itself: models yield to all else that computes, and some stories count what nodes get done.
     cargo test --workspace
-    tests/side-by-side "brokers engine netns" "lint real package page compat released"
+    tests/side-by-side "brokers engine netns" "lint real package page compat upstreams released"
 
 # Formatting.
 fmt:
@@ -56,6 +56,11 @@ compat *args="":
 brokers *args="":
     cargo test --workspace --no-run --quiet
     tests/brokers/run {{args}}
+
+# Routes to a second cluster and to a mock; with --all, also to tritonserver and llama.cpp. Other arguments go to pytest.
+upstreams *args="":
+    cargo test --workspace --no-run --quiet
+    tests/upstreams/run {{args}}
 
 # Jobs that survive their machine: members with a NATS cluster, whose machines and servers are killed. Arguments go to pytest.
 engine *args="":
@@ -111,10 +116,10 @@ sample-models:
     python3 -B models/make.py
     python3 -B models/make.py --check
 
-# Measurements against peers, as ratios: table (all targets in one go), rpc, gateway, forms, engine, generate, jobs, copies, failover, json or start; see docs/reference/benchmarks.md.
+# Measurements against peers, as ratios: table (all targets in one go), rpc, gateway, forms, engine, generate, jobs, copies, failover, upstreams, json or start; see docs/reference/benchmarks.md.
 bench what="table" *args="":
     cargo build --profile dist -p lineside -p lineside-bench
-    {{ if what == "generate" { "tests/bench/peers/generate" } else { "target/dist/lineside-bench " + what } }} {{args}}
+    {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "upstreams" { "PYTHONPATH=tests/python python3 -B tests/bench/peers/upstreams.py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}
 
 # A cluster on this machine under load, while members and links fail as a seed says; arguments are of `lineside torture`.
 torture minutes="10" *args="":
