@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use lineside_wire::{API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, allows_method};
+use lineside_wire::{API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, allows_method};
 use serde_bytes::ByteArray;
 
 use super::{
@@ -87,12 +87,14 @@ impl Draft<'_> {
 fn check(order: &ApiKeyOrder) -> Result<(), AuthorityError> {
     let refused = |text: String| Err(AuthorityError::ApiKey(text));
     check_name(&order.name)?;
-    for (what, patterns) in [("models", &order.models), ("methods", &order.methods)] {
-        if patterns.is_empty() || patterns.len() > API_KEY_PATTERNS_MAX {
-            return refused(format!(
-                "got {} {what}, but a key needs 1 to {API_KEY_PATTERNS_MAX}",
-                patterns.len()
-            ));
+    let methods = || order.methods.iter().filter(|entry| *entry != API_KEY_LOCAL_ONLY);
+    // Members reject a trust list in which a key has more entries, whatever they mean.
+    let methods_max = API_KEY_PATTERNS_MAX.saturating_sub(order.methods.len() - methods().count());
+    for (what, count, max) in
+        [("models", order.models.len(), API_KEY_PATTERNS_MAX), ("methods", methods().count(), methods_max)]
+    {
+        if !(1..=max).contains(&count) {
+            return refused(format!("got {count} {what}, but a key needs 1 to {max}"));
         }
     }
     let legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-' | b'*');
@@ -106,7 +108,7 @@ fn check(order: &ApiKeyOrder) -> Result<(), AuthorityError> {
     let none = |pattern: &&String| {
         !usable(pattern) || !API_KEY_METHODS.iter().any(|method| allows_method(pattern, method))
     };
-    if let Some(wrong) = order.methods.iter().find(none) {
+    if let Some(wrong) = methods().find(none) {
         let wrong: String = wrong.chars().take(160).collect();
         return refused(format!(
             "there is no method {wrong:?}: use {}, or patterns with *",

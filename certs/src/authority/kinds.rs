@@ -102,7 +102,8 @@ pub struct ApiKeyOrder {
     pub name: String,
     /// Models that it may use: names, or patterns with `*`.
     pub models: Vec<String>,
-    /// Methods that it may use: some of [`API_KEY_METHODS`], or patterns with `*` that fit some.
+    /// Methods that it may use: some of [`API_KEY_METHODS`], or patterns with `*` that fit some. With
+    /// [`API_KEY_LOCAL_ONLY`](lineside_wire::API_KEY_LOCAL_ONLY) among them, the key is local-only.
     pub methods: Vec<String>,
     /// How long it can be used, at most [`API_KEY_LIFETIME_MAX`]; `None` until it is revoked.
     pub lifetime: Option<Duration>,

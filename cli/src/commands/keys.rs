@@ -11,7 +11,7 @@ use lineside_certs::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_MARK, API_KEY_METHODS, ApiKeyId, ApiKeyOrder, ApiKeyRow,
     ApiKeyState, WholeApiKey,
 };
-use lineside_wire::{allows_method, method};
+use lineside_wire::{API_KEY_LOCAL_ONLY, allows_method, method};
 use serde::Serialize;
 
 use super::{
@@ -64,6 +64,9 @@ pub(crate) struct CreateArgs {
     /// Burst size, with --rate [default: one second's worth]
     #[arg(long, value_name = "N", requires = "rate")]
     burst: Option<NonZeroU32>,
+    /// Never send this key's requests and jobs to an upstream
+    #[arg(long)]
+    local_only: bool,
     #[command(flatten)]
     format: FormatArgs,
 }
@@ -112,6 +115,23 @@ struct NewKey {
     models: Vec<String>,
     methods: Vec<String>,
     expires: Option<u64>,
+    local_only: bool,
+}
+
+/// A key in a listing, with its restriction apart from its methods.
+#[derive(Serialize)]
+struct ListedKey {
+    #[serde(flatten)]
+    row: ApiKeyRow,
+    local_only: bool,
+}
+
+impl ListedKey {
+    fn of(row: &ApiKeyRow) -> Self {
+        let mut shown = row.clone();
+        shown.methods.retain(|entry| entry != API_KEY_LOCAL_ONLY);
+        Self { local_only: shown.methods != row.methods, row: shown }
+    }
 }
 
 impl CreateArgs {
@@ -135,10 +155,12 @@ impl CreateArgs {
         let or = |given: Vec<String>, default: &[&str]| {
             if given.is_empty() { default.iter().map(|text| (*text).to_owned()).collect() } else { given }
         };
+        let methods = or(self.method, &METHODS);
+        let restriction = self.local_only.then(|| API_KEY_LOCAL_ONLY.to_owned());
         let order = ApiKeyOrder {
             name: self.name,
             models: or(self.model, &["*"]),
-            methods: or(self.method, &METHODS),
+            methods: methods.iter().cloned().chain(restriction).collect(),
             lifetime: self.expires.unwrap_or(Lifetime(Some(API_KEY_LIFETIME))).0,
             rate: self.rate.map(NonZeroU32::get),
             burst: self.burst.map(NonZeroU32::get),
@@ -151,8 +173,9 @@ impl CreateArgs {
             key: key.to_string(),
             name: order.name,
             models: order.models,
-            methods: order.methods,
+            methods,
             expires: order.lifetime.map(|lifetime| seconds(ca.now + lifetime)),
+            local_only: self.local_only,
         };
         Ok((created, ca))
     }
@@ -184,9 +207,10 @@ impl NewKey {
             Some(expires) => format!("until {} ({})", utc(*expires), until(*expires, now)),
             None => "until it is revoked".to_owned(),
         };
+        let local = if self.local_only { "\nIts requests and jobs never go to an upstream." } else { "" };
         format!(
             "\nThis is the key of {name:?}. It is shown only once; only its hash is stored.\nIt may call {}, \
-             with the models {}, {ends}.\nTo try it:    curl -H \"X-Api-Key: $KEY\" \
+             with the models {}, {ends}.{local}\nTo try it:    curl -H \"X-Api-Key: $KEY\" \
              {gateway_url}/v1/models\nTo revoke it: lineside keys revoke {id}{flag}",
             methods.join(", "),
             models.join(", "),
@@ -222,7 +246,7 @@ impl ListArgs {
         let ca = self.ca.open(what)?;
         let rows = ca.authority.keys(ca.now).map_err(|error| unusable_authority(what, &error))?;
         match format {
-            Format::Json => output::json(&rows)?,
+            Format::Json => output::json(&rows.iter().map(ListedKey::of).collect::<Vec<_>>())?,
             Format::Table => output::data(table(&rows, seconds(ca.now)))?,
         }
         Ok(Exit::Ok)
@@ -230,8 +254,8 @@ impl ListArgs {
 }
 
 fn table(rows: &[ApiKeyRow], now: u64) -> Table {
-    let mut table = Table::new(["ID", "NAME", "MODELS", "METHODS", "EXPIRES", "STATE"]);
-    for row in rows {
+    let mut table = Table::new(["ID", "NAME", "MODELS", "METHODS", "EXPIRES", "STATE", "LOCAL-ONLY"]);
+    for ListedKey { row, local_only } in rows.iter().map(ListedKey::of) {
         table.row([
             row.id.to_string(),
             row.name.clone(),
@@ -243,6 +267,7 @@ fn table(rows: &[ApiKeyRow], now: u64) -> Table {
                 (ApiKeyState::Expired | ApiKeyState::Revoked, _) => String::new(),
             },
             state(row.state).to_owned(),
+            if local_only { "yes" } else { "no" }.to_owned(),
         ]);
     }
     table
@@ -259,7 +284,7 @@ const fn state(state: ApiKeyState) -> &'static str {
 impl RevokeArgs {
     fn run(self, format: Format) -> Outcome {
         let (row, ca) = self.revoke()?;
-        format.write(format_args!("revoked {} ({})\n", row.id, row.name), &row)?;
+        format.write(format_args!("revoked {} ({})\n", row.id, row.name), &ListedKey::of(&row))?;
         let exit = ca.confirm("gateways accept the key");
         if exit == Exit::Ok && ca.is_published() {
             output::note(
@@ -381,6 +406,7 @@ mod tests {
             expires: None,
             rate: None,
             burst: None,
+            local_only: false,
             format: FormatArgs { output: Format::Table },
         }
     }
@@ -414,6 +440,24 @@ mod tests {
         let (never, ca) = never.create().unwrap();
         let told = never.told(seconds(ca.now), "http://door", "");
         assert!(told.contains("models defect*, until it is revoked"), "{told}");
+    }
+
+    #[test]
+    fn a_local_only_key_is_listed_as_such_beside_its_methods() {
+        let machine = TestMachine::founded("press");
+        order(&machine, "weld").create().unwrap();
+        let (created, ca) = CreateArgs { local_only: true, ..order(&machine, "press-7") }.create().unwrap();
+        assert!(created.told(seconds(ca.now), "", "").contains("never go to an upstream"));
+        let rows = ca.authority.keys(ca.now).unwrap();
+        let listed = |at: usize| serde_json::to_value(ListedKey::of(&rows[at])).unwrap();
+        for (json, local_only) in
+            [(serde_json::to_value(&created).unwrap(), true), (listed(0), true), (listed(1), false)]
+        {
+            assert_eq!(json["local_only"], local_only);
+            assert_eq!(json["methods"], serde_json::json!(METHODS));
+        }
+        let text = table(&rows, seconds(ca.now)).to_string();
+        assert!(text.lines().any(|line| line.contains("press-7") && line.trim_end().ends_with("yes")), "{text}");
     }
 
     #[test]

@@ -35,6 +35,12 @@ pub const NAMED_METHODS: [&str; 6] = [
 /// To bring models into the cluster by HTTP; no method of a call.
 pub const API_KEY_PUSH: &str = "repository.push";
 
+/// Entry of a key's `methods` that keeps its requests and jobs from upstreams. It allows no method.
+///
+/// It is no field of [`ApiKey`], because a CA host of an earlier release drops unknown fields when it signs the next trust
+/// list, and keeps `methods` as they are.
+pub const API_KEY_LOCAL_ONLY: &str = "local-only";
+
 /// One API key, as every gateway knows it. Travels in the [`TrustList`](crate::TrustList), so that it is signed by the
 /// authority and reaches every member within seconds. There is no secret in it: the key itself is 256 random bits, of
 /// which only the hash is kept.
@@ -48,7 +54,7 @@ pub struct ApiKey {
     pub name: String,
     /// Models that it may use: names, or patterns with `*`.
     pub models: Vec<String>,
-    /// Methods that it may use: names such as `infer`, or patterns with `*`.
+    /// Methods that it may use: names such as `infer`, or patterns with `*`. May also hold [`API_KEY_LOCAL_ONLY`].
     pub methods: Vec<String>,
     /// When it ends, in seconds since 1970; `None` never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -84,6 +90,12 @@ impl ApiKey {
     #[must_use]
     pub fn may_call(&self, method: &str) -> bool {
         self.methods.iter().any(|pattern| allows_method(pattern, method))
+    }
+
+    /// Whether its requests and jobs must not leave for an upstream.
+    #[must_use]
+    pub fn is_local_only(&self) -> bool {
+        self.methods.iter().any(|entry| entry == API_KEY_LOCAL_ONLY)
     }
 
     /// Whether it may use a model.

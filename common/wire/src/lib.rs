@@ -53,7 +53,7 @@ pub use frame::{FRAME_HEAD_BYTES, FrameHead, FrameKind, InvalidFrame, Limits};
 pub use ids::{ClusterId, InvalidId, InvalidModelName, ModelName, ModelVersion, NodeId, Role};
 pub use jobs::{EngineConnectParams, EnginePort, JobsAnswer, JobsRequest};
 pub use keys::{
-    API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEY_PUSH, API_KEYS_BYTES_MAX, API_KEYS_MAX,
+    API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEY_PUSH, API_KEYS_BYTES_MAX, API_KEYS_MAX,
     API_KEYS_REVOKED_MAX, ApiKey, NAMED_METHODS, RevokedApiKey, allows_method, matches_pattern,
 };
 pub use lists::{ANSWER_LIST_BYTES_MAX, REQUEST_LIST_BYTES_MAX, shorten_members, shorten_models};

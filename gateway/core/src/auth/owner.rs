@@ -52,6 +52,16 @@ impl Caller {
         }
     }
 
+    /// Whether its requests and jobs must not leave for an upstream.
+    pub fn is_local_only(&self) -> bool {
+        match &self.who {
+            Who::Key(key) => key.is_local_only(),
+            // Another gateway passes on only the id of a key, so its restriction is assumed.
+            Who::Internal { owner, .. } => matches!(owner, Owner::Key(_)),
+            Who::Anonymous | Who::Certificate(_) => false,
+        }
+    }
+
     /// Whether it may see a job of this owner.
     pub fn sees(&self, owner: Owner) -> bool {
         self.is_operator() || self.owner() == owner

@@ -79,6 +79,22 @@ fn a_key_is_valid_until_its_end_and_only_whole() {
 }
 
 #[test]
+fn only_a_key_that_says_so_is_local_only_and_that_allows_it_nothing() {
+    let caller = |methods: &[&str]| {
+        let shared = Shared::new(GatewayConfig::default());
+        shared.set_keys(vec![known(&["*"], methods)]);
+        let caller = shared.caller(&origin(), &head(&[("x-api-key", TEXT)])).unwrap();
+        let job = Caller::internal(Who::Key(shared.key_of([0x1a; 8]).unwrap()));
+        (caller.is_local_only(), job.is_local_only(), shared.allows(&caller, Permission::Infer, None))
+    };
+    assert_eq!(caller(&["infer", "local-only"]), (true, true, true));
+    assert_eq!(caller(&["models.list", "local-only"]), (true, true, false));
+    assert_eq!(caller(&["*"]), (false, false, true));
+    let forwarded = |owner| Caller::internal(Who::Internal { owner, is_operator: false }).is_local_only();
+    assert!(forwarded(Owner::Key([0x1a; 8])) && !forwarded(Owner::Anybody));
+}
+
+#[test]
 fn a_limit_of_its_own_is_counted_on_while_it_stays_the_same() {
     let key = ApiKey { rate: Some(1), burst: Some(2), ..known(&["*"], &["infer"]) };
     let first = KeyRing::new(vec![key.clone()], &KeyRing::default());
