@@ -54,6 +54,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::CLUSTER_WATCH, EVERYBODY),
     (method::CLUSTER_STATUS, EVERYBODY),
     (method::GATEWAY_ACTIVITY, EVERYBODY),
+    (method::GATEWAY_USAGE, &[Node, Gateway]),
     // Signed, and nothing in it is secret: whoever is behind must be able to ask whoever it meets.
     (method::TRUST_GET, EVERYBODY),
     // An admin's certificate lasts a working day and is issued anew by a person.

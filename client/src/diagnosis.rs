@@ -46,6 +46,8 @@ pub mod subject {
     pub const ISOLATION: &str = "isolation";
     /// A node takes no part in model distribution.
     pub const SHARING: &str = "sharing";
+    /// A gateway takes no part in the rate limits of the whole cluster.
+    pub const RATE_LIMITS: &str = "rate_limits";
     /// Most requests for a model are rejected.
     pub const REQUESTS: &str = "requests";
     /// Nodes serve different versions or contents of a model.

@@ -29,6 +29,7 @@ pub use lineside_gateway_core::{
     config::{GatewayConfig, KeysMode, ModelControl, Tls},
     errors::status,
     health::Check,
+    limit::EXCHANGE_INTERVAL,
     metrics::RequestCounts,
     proxies::{InvalidNetwork, Network},
     shared::Shared,

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use lineside_wire::{API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, allows_method};
+use lineside_wire::{
+    API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, ApiKey, allows_method,
+};
 use serde_bytes::ByteArray;
 
 use super::{

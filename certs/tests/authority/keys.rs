@@ -84,6 +84,24 @@ fn an_order_that_could_do_nothing_is_refused_and_nothing_is_told() {
 }
 
 #[test]
+fn a_local_only_key_stays_so_through_another_holder_and_a_rotation() {
+    let ca = TestCa::new();
+    let elsewhere = ca.copy();
+    let local = |methods: usize| ApiKeyOrder {
+        methods: [vec!["infer".to_owned(); methods], vec!["local-only".to_owned()]].concat(),
+        ..order("press-7")
+    };
+    for methods in [0, 16] {
+        let error = ca.authority.create_key(&local(methods), ca.now).unwrap_err().to_string();
+        assert!(error.contains("needs 1 to 15"), "{error}");
+    }
+    ca.authority.create_key(&local(15), ca.now).unwrap();
+    elsewhere.authority.merge(&ca.authority.trust().unwrap(), ca.now).unwrap();
+    elsewhere.authority.rotation_start(ca.now).unwrap();
+    assert!(matches!(&elsewhere.list().keys[..], [key] if key.is_local_only() && key.may_call("infer")));
+}
+
+#[test]
 fn a_key_of_an_encrypted_authority_needs_its_passphrase() {
     let ca = TestCa::new();
     ca.authority.set_passphrase(Some("correct horse")).unwrap();

@@ -457,7 +457,10 @@ mod tests {
             assert_eq!(json["methods"], serde_json::json!(METHODS));
         }
         let text = table(&rows, seconds(ca.now)).to_string();
-        assert!(text.lines().any(|line| line.contains("press-7") && line.trim_end().ends_with("yes")), "{text}");
+        assert!(
+            text.lines().any(|line| line.contains("press-7") && line.trim_end().ends_with("yes")),
+            "{text}"
+        );
     }
 
     #[test]

@@ -97,6 +97,8 @@ pub mod method {
     pub const CLUSTER_WATCH: &str = "cluster.watch";
     /// What a gateway's own callers had models do in the last hour: `{}` to [`ActivityResult`](crate::ActivityResult).
     pub const GATEWAY_ACTIVITY: &str = "gateway.activity";
+    /// What a gateway has admitted under its rate limits: `{}` to [`UsageReport`](crate::UsageReport).
+    pub const GATEWAY_USAGE: &str = "gateway.usage";
     /// A summary of the cluster: [`ClusterStatus`](super::ClusterStatus).
     pub const CLUSTER_STATUS: &str = "cluster.status";
     /// A new certificate for the caller, which it asks of a member with the authority's key:

@@ -39,6 +39,7 @@ mod tensor;
 pub mod testing;
 mod text;
 mod trust;
+mod usage;
 
 pub use activity::*;
 pub use calls::{
@@ -53,8 +54,8 @@ pub use frame::{FRAME_HEAD_BYTES, FrameHead, FrameKind, InvalidFrame, Limits};
 pub use ids::{ClusterId, InvalidId, InvalidModelName, ModelName, ModelVersion, NodeId, Role};
 pub use jobs::{EngineConnectParams, EnginePort, JobsAnswer, JobsRequest};
 pub use keys::{
-    API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEY_PUSH, API_KEYS_BYTES_MAX, API_KEYS_MAX,
-    API_KEYS_REVOKED_MAX, ApiKey, NAMED_METHODS, RevokedApiKey, allows_method, matches_pattern,
+    API_KEY_LOCAL_ONLY, API_KEY_PATTERN_BYTES_MAX, API_KEY_PATTERNS_MAX, API_KEY_PUSH, API_KEYS_BYTES_MAX,
+    API_KEYS_MAX, API_KEYS_REVOKED_MAX, ApiKey, NAMED_METHODS, RevokedApiKey, allows_method, matches_pattern,
 };
 pub use lists::{ANSWER_LIST_BYTES_MAX, REQUEST_LIST_BYTES_MAX, shorten_members, shorten_models};
 pub use message::{
@@ -83,3 +84,4 @@ pub use trust::{
     AUTHORITIES_MAX, CSR_BYTES_MAX, Enrolled, JoinParams, REVOKED_MAX, RenewExpiredParams, RenewParams,
     SignedTrust, TrustList, TrustSignature, TrustStamp, TrustedAuthority, WEB_NAMES_MAX, WebParams,
 };
+pub use usage::*;

@@ -7,7 +7,7 @@ mod owner;
 mod ring;
 mod scope;
 
-use std::{fmt, hash::BuildHasher as _, net::IpAddr, sync::Arc, time::SystemTime};
+use std::{fmt, net::IpAddr, sync::Arc, time::SystemTime};
 
 use http::{HeaderMap, StatusCode, header};
 use lineside_certs::{API_KEY_LOGGING, API_KEY_MARK, API_KEY_PUSH, ApiKeyId, PeerIdentity, roles};
@@ -222,7 +222,7 @@ impl Shared {
                 Err(needed())
             }
             (KeysMode::Optional, Some(name)) => {
-                let name = self.names.hash_one(name);
+                let name = self.name_hash(name);
                 let address = machine_at(address);
                 caller(Who::Anonymous, ClientKey::Name { name, address })
             }

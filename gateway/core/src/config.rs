@@ -125,6 +125,8 @@ pub struct GatewayConfig {
     pub bytes_per_second: u32,
     /// Inferences per second and model, of all clients together; 0 sets no limit.
     pub model_rate_per_second: u32,
+    /// Whether the rate limits count for all gateways together.
+    pub cluster_limits: bool,
     /// Whether answers carry `X-RateLimit-Limit`, `-Remaining` and `-Reset` beside `RateLimit`.
     pub x_ratelimit: bool,
     /// Nodes tried for one call, the first one included.
@@ -204,6 +206,7 @@ impl Default for GatewayConfig {
             burst: 100,
             bytes_per_second: 0,
             model_rate_per_second: 0,
+            cluster_limits: false,
             x_ratelimit: false,
             attempts_max: NonZeroU8::new(3).expect("3 is not 0"),
             balancing: Policy::LeastLoad,

@@ -13,8 +13,12 @@
 //! Nobody vouches for a name, so an address brings only so many that have a quota of their own ([`NAMES_PER_ADDRESS`]);
 //! further ones share the quota of the address. Whoever invents names gets that many quotas and one, and no more. Keys of
 //! the cluster are vouched for, and have their quota wherever they come from.
+//!
+//! With `gateway.cluster_limits`, the first three count for all gateways together: see `exchange`.
 
 mod clients;
+mod cluster;
+mod exchange;
 mod shares;
 mod told;
 
@@ -22,18 +26,21 @@ use std::{net::IpAddr, num::NonZeroU32, sync::Arc, time::Duration};
 
 use governor::{
     Quota, RateLimiter,
-    clock::{Clock, DefaultClock},
+    clock::{Clock, DefaultClock, Reference as _},
     middleware::StateInformationMiddleware,
 };
 use lineside_wire::NodeId;
 
 use crate::{auth::Cost, config::GatewayConfig};
-use clients::Clients;
+use clients::{Bucket, Charge, Clients};
+use exchange::DELAY_MAX;
+pub use exchange::EXCHANGE_INTERVAL;
+pub(crate) use exchange::Exchange;
 pub use shares::Client;
 pub(crate) use shares::{Overload, Shares};
 pub use told::{Allowances, Left, RateLimited};
 
-/// Clients remembered at one time; further ones share one bucket until old ones are forgotten. About 5 MB.
+/// Clients remembered at one time; further ones share one bucket until old ones are forgotten. About 10 MB.
 const CLIENTS_MAX: usize = 100_000;
 
 /// Names of one address that have a quota of their own: the programs on one machine, or the machines behind one router.
@@ -51,7 +58,7 @@ const FAILED_KEYS_PER_MINUTE: NonZeroU32 = NonZeroU32::new(10).expect("not zero"
 const DEBT_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Which limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Limit {
     Client,
     ClientBytes,
@@ -64,7 +71,7 @@ pub enum Limit {
 pub enum ClientKey {
     /// Nobody any more: it was charged when it came.
     Paid,
-    /// A name that nobody vouches for, by its hash under this process's own secret, and where it is.
+    /// A name that nobody vouches for, by its hash, and where it is.
     Name { name: u64, address: u128 },
     /// An address, as [`machine_at`] tells it.
     Address(u128),
@@ -81,10 +88,12 @@ pub enum ClientKey {
 /// Limits each client to a rate with a burst.
 pub struct Limiter<C: Clock = DefaultClock> {
     limit: Limit,
-    limiter: RateLimiter<ClientKey, Clients, C, StateInformationMiddleware>,
+    limiter: RateLimiter<Charge, Clients, C, StateInformationMiddleware>,
     clients: Clients,
     quota: Quota,
     clock: C,
+    /// From which governor counts time, or a moment later.
+    start: C::Instant,
 }
 
 impl<C: Clock> std::fmt::Debug for Limiter<C> {
@@ -118,7 +127,7 @@ impl<C: Clock + Clone> Limiter<C> {
     fn with_clock(limit: Limit, quota: Quota, clients_max: usize, clock: C) -> Self {
         let clients = Clients::new(clients_max);
         let limiter = RateLimiter::new(quota, clients.clone(), clock.clone());
-        Self { limit, limiter, clients, quota, clock }
+        Self { limit, limiter, clients, quota, start: clock.now(), clock }
     }
 
     /// Charges so many at once, all or none of them.
@@ -129,7 +138,8 @@ impl<C: Clock + Clone> Limiter<C> {
         let burst = self.quota.burst_size();
         let at_once = u32::try_from(count).unwrap_or(u32::MAX).min(burst.get());
         let Some(at_once) = NonZeroU32::new(at_once) else { return Ok(Left::all(self.limit, self.quota)) };
-        let checked = self.limiter.check_key_n(&client, at_once).expect("no more than the burst");
+        let checked =
+            self.limiter.check_key_n(&Charge { client, count }, at_once).expect("no more than the burst");
         let snapshot = checked.map_err(|refused| {
             RateLimited::new(self.limit, self.quota, refused.wait_time_from(self.clock.now()))
         })?;
@@ -146,6 +156,20 @@ impl<C: Clock + Clone> Limiter<C> {
     /// Forgets clients that have their full quota again.
     pub fn forget_idle(&self) {
         self.limiter.retain_recent();
+    }
+
+    /// Charges a cluster bucket with what some gateway has admitted within the last `age`.
+    fn subtract(&self, bucket: Bucket, count: u64, age: Duration) {
+        let cost = self.time_for(count).saturating_sub(age.saturating_sub(DELAY_MAX));
+        let ahead_max = self.time_for(self.quota.burst_size().get().into()) + DEBT_MAX + DELAY_MAX;
+        let now = Duration::from(self.clock.now().duration_since(self.start));
+        self.clients.charge_cluster(bucket, |full_at| (full_at.max(now) + cost).min(now + ahead_max));
+    }
+
+    /// The time in which the rate allows so many. Like governor, it takes a nanosecond for each at least.
+    fn time_for(&self, count: u64) -> Duration {
+        let each = u64::try_from(self.quota.replenish_interval().as_nanos()).unwrap_or(u64::MAX);
+        Duration::from_nanos(each.max(1).saturating_mul(count))
     }
 }
 
@@ -211,8 +235,15 @@ impl<C: Clock + Clone> Limits<C> {
     }
 
     pub fn forget_idle(&self) {
-        let all = [&self.client, &self.bytes, &self.model];
-        all.into_iter().flatten().for_each(|limiter| limiter.forget_idle());
+        self.all().for_each(Limiter::forget_idle);
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Limiter<C>> {
+        [&self.client, &self.bytes, &self.model].into_iter().filter_map(Option::as_deref)
+    }
+
+    fn get(&self, limit: Limit) -> Option<&Limiter<C>> {
+        self.all().find(|limiter| limiter.limit == limit)
     }
 }
 

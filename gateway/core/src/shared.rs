@@ -23,7 +23,9 @@ use crate::{
     config::GatewayConfig,
     health::Check,
     inference::Conversations,
-    limit::{Allowances, Client, ClientKey, Limiter, Limits, Overload, RateLimited, Shares, machine_at},
+    limit::{
+        Allowances, Client, ClientKey, Exchange, Limiter, Limits, Overload, RateLimited, Shares, machine_at,
+    },
     metrics::{Metrics, RequestCounts},
     recent::Recent,
     routing::Routing,
@@ -48,7 +50,9 @@ const SPREAD_MAX: Duration = Duration::from_secs(10);
 /// Settings, keys, limits and counters of one gateway: over all its shards, HTTP and QUIC together.
 pub struct Shared {
     config: ArcSwap<GatewayConfig>,
-    limits: ArcSwap<Limits>,
+    pub(crate) limits: ArcSwap<Limits>,
+    /// Use that is exchanged with other gateways, while `cluster_limits` is on. No request takes this lock.
+    pub(crate) exchange: Mutex<Option<Exchange>>,
     /// What HTTPS is served with, on the same ports as plain HTTP.
     pub tls: Option<Arc<WebTls>>,
     /// One reload after the other: each carries over the counts of the one before.
@@ -97,6 +101,7 @@ impl Shared {
     pub fn with(config: GatewayConfig, tls: Option<Arc<WebTls>>, clock: Clock) -> Arc<Self> {
         Arc::new(Self {
             limits: ArcSwap::from_pointee(Limits::new(&config, None)),
+            exchange: Mutex::default(),
             tls,
             reloading: Mutex::default(),
             keys: ArcSwap::default(),
@@ -184,7 +189,7 @@ impl Shared {
             cluster.models().iter().any(|model| model.name.as_str() == name) || self.routing.covers(name)
         };
         let model = |name: &str, has: &dyn Fn(ClientKey) -> bool| {
-            let key = ClientKey::Model(self.names.hash_one(name));
+            let key = ClientKey::Model(self.name_hash(name.as_bytes()));
             if has(key) || known(name) { key } else { ClientKey::OtherModels }
         };
         let charged = self.limits.load().charge(caller.charged, own, cost, model, left);

@@ -52,6 +52,12 @@ impl GatewayRpc {
         Self { shard: Shard::new(cluster, services, CancellationToken::new()) }
     }
 
+    /// The gateway's settings, keys and limits.
+    #[must_use]
+    pub fn shared(&self) -> &lineside_gateway_core::shared::Shared {
+        &self.shard.shared
+    }
+
     /// Answers for the jobs that are kept here.
     fn jobs_of_here(&self, call: Incoming) -> Served {
         let shard = Arc::clone(&self.shard);

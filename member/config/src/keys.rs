@@ -344,6 +344,8 @@ docs/operations/overload.md#rate-limits."
     "Body bytes per second per client."
     gateway.model_rate_per_second: live "a whole number from 0 to 1000000; 0 is unlimited", if |rate| *rate <= 1_000_000;
     "Inferences per second per model, for all clients of this gateway together."
+    gateway.cluster_limits: live "true or false";
+    "Count rate limits together with the other gateways. See docs/operations/cluster-limits.md."
     gateway.x_ratelimit: live "true or false";
     "Also send `X-RateLimit-Limit`, `-Remaining` and `-Reset`."
     gateway.shared_memory: live "true or false";

@@ -1,6 +1,7 @@
 //! What the gateway of this process stands on: the cluster behind it, its settings, its readiness.
 
 pub(crate) mod backend;
+pub(crate) mod cluster_limits;
 pub(crate) mod jobs;
 pub(crate) mod operators;
 pub(crate) mod own_node;

@@ -21,6 +21,7 @@ use crate::{
     },
     config::Config,
     engine::Engine,
+    gateway::cluster_limits::ClusterLimits,
     models::{Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, rollouts},
 };
 
@@ -41,6 +42,16 @@ impl RunningMember {
             clock_check::check_again(skews, clock, Arc::clone(local), discovery.clone(), mesh.clone());
         background.spawn(clocks);
         background.spawn(free_memory::give_back());
+        if let Some(services) = &self.services {
+            let limits = ClusterLimits {
+                shared: Arc::clone(&services.shared),
+                local: Arc::clone(local),
+                discovery: discovery.clone(),
+                cluster_state: Arc::clone(cluster_state),
+                mesh: mesh.clone(),
+            };
+            background.spawn(limits.run(self.settings.clone()));
+        }
     }
 
     /// Renews the certificate, and follows the cluster's trust lists.

@@ -111,6 +111,7 @@ impl Service for MemberService {
                     refuse(call, &Fault::new(FaultCode::Unreachable, text))
                 }
             },
+            method::GATEWAY_USAGE => crate::gateway::cluster_limits::serve(self.gateway.get(), call),
             method::MODELS_ROLLOUT => self.by_own_node(call),
             method::GATEWAY_ACTIVITY => match self.gateway.get() {
                 Some(gateway) => self.by_gateway(gateway, call),

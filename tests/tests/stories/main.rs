@@ -5,6 +5,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
 mod clocks;
+mod cluster_limits;
 mod commands;
 mod copying;
 mod draining;

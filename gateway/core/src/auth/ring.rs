@@ -59,7 +59,16 @@ impl KeyRing {
         self.own.get(&quota_of(key)?).map(|limiter| &**limiter)
     }
 
+    /// The limit that the key with this id has of its own, if any.
+    pub(crate) fn limit_of_id(&self, id: [u8; 8]) -> Option<&Limiter> {
+        self.limit_of(self.by_id.get(&id)?)
+    }
+
+    pub(crate) fn limiters(&self) -> impl Iterator<Item = &Limiter> {
+        self.own.values().map(Arc::as_ref)
+    }
+
     pub fn forget_idle(&self) {
-        self.own.values().for_each(|limiter| limiter.forget_idle());
+        self.limiters().for_each(Limiter::forget_idle);
     }
 }

@@ -1,0 +1,36 @@
+//! What gateways tell each other so that rate limits count for the whole cluster.
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteArray;
+
+/// Most counters in a [`UsageReport`], about 60 KB: every gateway fetches one from every other four times a second.
+pub const USAGE_COUNTERS_MAX: usize = 1024;
+
+/// The result of `gateway.usage`: what a gateway has admitted for its busiest clients and models.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsageReport {
+    /// Random, and different whenever the gateway starts counting.
+    pub epoch: u64,
+    /// Higher in each later report of an epoch.
+    pub sequence: u64,
+    /// Its `rate_per_second`, `burst`, `bytes_per_second` and `model_rate_per_second`.
+    pub settings: [u32; 4],
+    /// All counters that it has.
+    pub counters: Vec<UsageCounter>,
+}
+
+/// The use of one limit by one client or model. It only grows, so a lost or repeated report does no harm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UsageCounter {
+    /// Which limit: 0 requests of a client, 1 bytes of a client, 2 inferences of a model.
+    pub limit: u8,
+    /// What `id` is: 0 the hash of an unverified key, 1 an address, 2 a node id, 3 the id of an API key, 4 the hash of a
+    /// model's name, 5 nothing, for all unknown models.
+    pub kind: u8,
+    /// Who is charged: a big-endian number.
+    pub id: ByteArray<16>,
+    /// The `sequence` at which this counter started from zero.
+    pub since: u64,
+    /// Requests, bytes or inferences admitted since then.
+    pub total: u64,
+}
