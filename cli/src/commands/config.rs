@@ -72,7 +72,13 @@ fn check(args: CheckArgs) -> Outcome {
         }
         None => (args.settings.load(Vec::new())?, "the configuration".to_owned()),
     };
-    loaded.check_paths()?;
+    loaded.check(true)?;
+    // A file that is checked on its own may be meant for another machine.
+    if args.file.is_none() {
+        for missing in loaded.missing_upstream_files(&[]) {
+            output::note(format_args!("warning: {}: {}", missing.why(), missing.remedy()));
+        }
+    }
     output::note(format_args!("{what} is valid"));
     Ok(Exit::Ok)
 }

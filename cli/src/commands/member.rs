@@ -185,7 +185,7 @@ fn start(
     beginning: Beginning,
 ) -> Result<Shutdown, Failure> {
     let loaded = config_source.load()?;
-    loaded.check_paths()?;
+    loaded.check(roles.gateway)?;
     log::start(&loaded.config.log);
     // A service downloads nothing: systemd would repeat a failed download every two seconds.
     if roles.node && std::env::var_os("NOTIFY_SOCKET").is_none() {

@@ -33,7 +33,7 @@ fn settings_are_current() {
     let sample = lineside(&["config", "show", "--default"]);
     check_file("deploy/config/lineside.toml", &sample);
     let (mut blocks, mut section, mut comment) = (Blocks::new(), "", Vec::<&str>::new());
-    // The keys of [[brokers]] are commented out.
+    // The keys of arrays of tables are commented out.
     for line in sample.lines().map(|line| line.trim_start_matches("# ")) {
         if let Some(name) = section_name(line) {
             section = name;

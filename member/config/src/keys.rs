@@ -15,7 +15,7 @@ use super::{
 pub(super) const NAME_CHARS_MAX: usize = 48;
 
 /// Times that a call may take. Below, the network alone takes longer; above, a caller should ask for a job.
-const DEADLINES: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(3600);
+pub(super) const DEADLINES: RangeInclusive<Duration> = Duration::from_millis(1)..=Duration::from_secs(3600);
 
 /// Lives of a certificate. Below, clocks that differ a little and a handshake that is tried again would count; above a
 /// year, a key in wrong hands is worth too much for too long.
@@ -174,7 +174,7 @@ macro_rules! keys {
 }
 
 /// Applies a rule to a value; the place where it will go tells the compiler its type.
-fn check<T>(value: &T, _place: &T, valid: impl Fn(&T) -> bool) -> bool {
+pub(super) fn check<T>(value: &T, _place: &T, valid: impl Fn(&T) -> bool) -> bool {
     valid(value)
 }
 

@@ -1,7 +1,8 @@
 //! The settings of a member: file < pushed settings < environment < flags.
 //!
 //! Every setting is one row of `keys::KEYS`, which knows its name, what is allowed and what it means. The sample
-//! file, `config show`, the messages about mistakes and the test of the documentation all come from that table.
+//! file, `config show`, the messages about mistakes and the test of the documentation all come from that table. Arrays of
+//! tables (`brokers`, `upstreams`, `routes`) have rows of their own, which `tables` reads.
 
 #![expect(missing_docs, reason = "some items are public for `lineside-member` only")]
 
@@ -13,11 +14,14 @@ pub mod merge;
 mod pushed;
 mod reload;
 pub mod revisions;
+mod routes;
 mod setting;
 mod show;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod units;
+mod upstreams;
 
 use std::{
     collections::BTreeMap,
@@ -57,7 +61,7 @@ pub struct Config {
     pub member: Member,
     /// `[node]`: how it runs models.
     pub node: Node,
-    /// `[gateway]`: how it serves HTTP and forwards calls.
+    /// `[gateway]`: how it serves HTTP and forwards calls. It also holds `[[upstreams]]` and `[[routes]]`.
     pub gateway: GatewayConfig,
     /// `[jobs]`: what it takes for later.
     pub jobs: JobsConfig,

@@ -8,19 +8,23 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use lineside_brokers::BrokerConfig;
 use lineside_disk::text;
+use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
 };
 
 use super::{
-    Config, Control, GatewayConfig, Node, Tls, brokers,
+    Config, Control, GatewayConfig, Node, Tls,
     error::{InvalidConfig, Mistake},
     keys::{KEYS, Key},
-    merge::merges_brokers,
+    merge::is_merged,
     pushed::PushedSettings,
-    setting::Raw,
+    setting::{Raw, Setting as _},
+    tables::{self, Item, Reader, SECTIONS, Table},
+    upstreams::resolve_files,
 };
 
 /// Read when no file is named and it is there.
@@ -158,6 +162,15 @@ impl LoadedConfig {
         self.origins.get(key).unwrap_or(&Origin::Default)
     }
 
+    /// Checks what loading cannot, because it depends on the machine and its roles.
+    ///
+    /// # Errors
+    /// Those of [`Self::check_paths`], and on a gateway those of [`Self::check_routes`].
+    pub fn check(&self, has_gateway: bool) -> Result<(), InvalidConfig> {
+        self.check_paths()?;
+        if has_gateway { self.check_routes() } else { Ok(()) }
+    }
+
     /// Checks that what the settings name is on this machine.
     ///
     /// # Errors
@@ -210,9 +223,13 @@ fn pushed(sources: &Sources) -> PushedSettings {
 }
 
 fn load_with(sources: &Sources, pushed: Option<(&Path, &[u8])>) -> Result<LoadedConfig, InvalidConfig> {
-    let guard = self::pushed(sources).guard();
+    // Found without the pushed settings, so these cannot move the directory of secrets.
+    let store = self::pushed(sources);
+    let guard = store.guard();
     let guard = guard.as_ref().map(|(file, text)| (&**file, *text));
-    gathered(sources, pushed.into_iter().chain(guard)).finish()
+    let mut loading = gathered(sources, pushed.into_iter().chain(guard));
+    loading.resolve_files(store.directory(), Some(&store.file()));
+    loading.finish()
 }
 
 fn gathered<'a>(sources: &Sources, pushed: impl IntoIterator<Item = (&'a Path, &'a [u8])>) -> Loading {
@@ -241,6 +258,7 @@ pub fn load_file(file: &Path, bytes: &[u8]) -> Result<LoadedConfig, InvalidConfi
     let mut loading = Loading::default();
     // The file may be one for `config push`.
     loading.file(file, bytes, Layer::Pushed);
+    loading.resolve_files(&loading.config.data_dir(), None);
     loading.finish()
 }
 
@@ -249,6 +267,18 @@ pub fn load_file(file: &Path, bytes: &[u8]) -> Result<LoadedConfig, InvalidConfi
 enum Layer {
     Own,
     Pushed,
+}
+
+impl Layer {
+    /// Reads an array of tables of the file with this text into the tables so far.
+    fn read<T: Table>(self, tables: &mut Vec<T>, section: &Item<'_>, text: &str, reader: &mut Reader<'_>) {
+        let base = match self {
+            Self::Own => None,
+            Self::Pushed if is_merged(text, T::SECTION) => Some(std::mem::take(tables)),
+            Self::Pushed => Some(Vec::new()),
+        };
+        *tables = reader.section(section, base);
+    }
 }
 
 #[derive(Default)]
@@ -267,8 +297,11 @@ impl Loading {
                 return self.mistakes.push(Mistake::Unreadable { file: file.to_owned(), reason });
             }
         };
-        let place =
-            |span: Range<usize>| Origin::File { file: file.to_owned(), line: line_of(&text, span.start) };
+        let line_ends: Vec<_> = text.match_indices('\n').map(|(offset, _)| offset).collect();
+        let place = |span: Range<usize>| {
+            let line = line_ends.partition_point(|end| *end < span.start) + 1;
+            Origin::File { file: file.to_owned(), line }
+        };
         let table = match DeTable::parse(&text) {
             Ok(table) => table.into_inner(),
             Err(error) => {
@@ -277,27 +310,48 @@ impl Loading {
             }
         };
         for (section, entries) in table {
-            if section.get_ref() == brokers::SECTION {
-                let base = match layer {
-                    Layer::Own => None,
-                    Layer::Pushed if merges_brokers(&text) => Some(std::mem::take(&mut self.config.brokers)),
-                    Layer::Pushed => Some(Vec::new()),
-                };
-                self.config.brokers = brokers::read(&entries, base, &place, &mut self.mistakes);
-                self.origins.insert(brokers::SECTION.to_owned(), place(section.span()));
-                continue;
+            let Self { config: Config { brokers, gateway, .. }, origins, mistakes } = self;
+            let reader = &mut Reader { place: &place, origins, mistakes };
+            let name: &str = section.get_ref();
+            match name {
+                BrokerConfig::SECTION => layer.read(brokers, &entries, &text, reader),
+                UpstreamConfig::SECTION => {
+                    layer.read(&mut gateway.routing.upstreams, &entries, &text, reader);
+                }
+                RouteConfig::SECTION => layer.read(&mut gateway.routing.routes, &entries, &text, reader),
+                _ => {
+                    self.keys(name, place(section.span()), &entries, &place);
+                    continue;
+                }
             }
-            let DeValue::Table(entries) = entries.into_inner() else {
-                self.unknown(place(section.span()), section.get_ref());
-                continue;
-            };
-            if entries.is_empty() && !KEYS.iter().any(|key| key.section == section.get_ref()) {
-                self.unknown(place(section.span()), section.get_ref());
-            }
-            for (name, value) in entries {
-                let path = format!("{}.{}", section.get_ref(), name.get_ref());
-                self.set(&path, &raw_spanned(&value), place(name.span()));
-            }
+            self.origins.insert(name.to_owned(), place(section.span()));
+        }
+    }
+
+    /// Reads a section that is no array of tables. `at` is the place of its name.
+    fn keys(
+        &mut self,
+        section: &str,
+        at: Origin,
+        entries: &Item<'_>,
+        place: &dyn Fn(Range<usize>) -> Origin,
+    ) {
+        let DeValue::Table(entries) = entries.get_ref() else { return self.unknown(at, section) };
+        if entries.is_empty() && !KEYS.iter().any(|key| key.section == section) {
+            self.unknown(at, section);
+        }
+        for (name, value) in entries {
+            self.set(&format!("{section}.{}", name.get_ref()), &raw_spanned(value), place(name.span()));
+        }
+    }
+
+    /// Locates the files of the upstreams. Those from the file `pushed` are confined to the directory of secrets.
+    fn resolve_files(&mut self, data_dir: &Path, pushed: Option<&Path>) {
+        let is_pushed =
+            |origin: &&Origin| matches!(origin, Origin::File { file, .. } if Some(&**file) == pushed);
+        for upstream in &mut self.config.gateway.routing.upstreams {
+            let pushed_at = self.origins.get(&tables::path(upstream)).filter(is_pushed);
+            self.mistakes.extend(resolve_files(upstream, data_dir, pushed_at));
         }
     }
 
@@ -336,7 +390,9 @@ impl Loading {
     fn unknown(&mut self, place: Origin, key: &str) {
         let suggestion = match &place {
             Origin::Environment { .. } => suggest(key).map(Key::variable),
-            Origin::Default | Origin::File { .. } | Origin::Flag { .. } => suggest(key).map(Key::path),
+            Origin::Default | Origin::File { .. } | Origin::Flag { .. } => {
+                suggest_tables(key).or_else(|| suggest(key).map(Key::path))
+            }
         };
         self.mistakes.push(Mistake::UnknownKey { place, key: key.to_owned(), suggestion });
     }
@@ -458,12 +514,16 @@ impl Loading {
     fn check_brokers(&mut self) {
         if !self.config.jobs.enabled && !self.config.brokers.is_empty() {
             let why = "their messages become jobs, and jobs.enabled is false".to_owned();
-            self.conflict(&[brokers::SECTION], why, "set jobs.enabled to true, or leave these tables out");
+            self.conflict(
+                &[BrokerConfig::SECTION],
+                why,
+                "set jobs.enabled to true, or leave these tables out",
+            );
         }
     }
 }
 
-fn fail_on(mistakes: Vec<Mistake>) -> Result<(), InvalidConfig> {
+pub(super) fn fail_on(mistakes: Vec<Mistake>) -> Result<(), InvalidConfig> {
     if mistakes.is_empty() { Ok(()) } else { Err(InvalidConfig { mistakes }) }
 }
 
@@ -486,6 +546,13 @@ fn suggest(path: &str) -> Option<&'static Key> {
     elsewhere.or_else(|| nearest().filter(|(distance, _)| *distance <= edits_max).map(|(_, key)| key))
 }
 
+/// The array of tables that was probably meant by `[[route]]` or `[[gateway.routes]]`.
+fn suggest_tables(path: &str) -> Option<String> {
+    let is_meant =
+        |section: &&str| path.split('.').any(|part| strsim::damerau_levenshtein(part, section) <= 1);
+    SECTIONS.into_iter().map(|(section, _)| section).find(is_meant).map(|section| format!("[[{section}]]"))
+}
+
 /// Whether a variable is a setting written with one underscore where two belong: it would be ignored in silence.
 fn is_nearly_a_setting(variable: &str) -> bool {
     let rest = variable.strip_prefix(VARIABLE_HEAD).filter(|rest| !rest.starts_with('_'));
@@ -493,10 +560,6 @@ fn is_nearly_a_setting(variable: &str) -> bool {
         let section = rest.split('_').next().unwrap_or_default().to_lowercase();
         section.len() < rest.len() && KEYS.iter().any(|key| key.section == section)
     })
-}
-
-fn line_of(text: &str, offset: usize) -> usize {
-    text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
 }
 
 fn one_line(text: &str) -> String {
@@ -509,14 +572,18 @@ pub(super) fn raw_spanned(value: &Spanned<DeValue<'_>>) -> Raw {
         DeValue::Boolean(flag) => Raw::Bool(*flag),
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
             .map_or(Raw::Other("an integer beyond 64 bits"), Raw::Integer),
-        DeValue::Float(_) => Raw::Other("a number with a fraction"),
+        DeValue::Float(number) => number.as_str().parse().map_or(Raw::Other("a number"), Raw::Float),
         DeValue::Datetime(_) => Raw::Other("a date"),
         DeValue::Table(_) => Raw::Other("a table"),
         DeValue::Array(entries) => {
             let texts = entries.iter().map(|entry| entry.get_ref().as_str().map(str::to_owned));
-            texts
-                .collect::<Option<Vec<_>>>()
-                .map_or(Raw::Other("a list of values other than strings"), Raw::List)
+            let numbers = entries.iter().map(|entry| match entry.get_ref() {
+                DeValue::Integer(_) | DeValue::Float(_) => f64::read(&raw_spanned(entry)),
+                _ => None,
+            });
+            let list = texts.collect::<Option<_>>().map(Raw::List);
+            list.or_else(|| numbers.collect::<Option<_>>().map(Raw::Numbers))
+                .unwrap_or(Raw::Other("a list of values other than strings"))
         }
     }
 }

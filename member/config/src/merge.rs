@@ -1,24 +1,27 @@
 //! Merges a push into the settings that were pushed before. Pure.
 //!
-//! Keys replace keys, and `[[brokers]]` tables replace tables of the same name.
+//! Keys replace keys, and the tables of an array replace whole tables of the same name. So a pushed upstream never
+//! inherits a key file.
 
 use std::collections::BTreeMap;
 
 use toml::{Table, Value};
 
-use super::brokers::{REMOVE, SECTION};
+use super::tables::{REMOVE, SECTIONS};
 
 /// First line of a push that replaces everything pushed before. Any other push keeps the keys that it does not name.
 pub const REPLACES_ALL: &str = "# In the place of all that was pushed before.\n";
 
-/// Marks pushed settings whose `[[brokers]]` tables are merged with those of the member's own file. Without it they hide
-/// all of those, which is what files of earlier releases mean.
-const MERGES_BROKERS: &str =
-    "# These [[brokers]] tables are merged by name with those of the member's own file.";
+/// The line that marks pushed settings whose tables are merged with those of the member's own file. Without it they hide all
+/// of those, which is what `[[brokers]]` in files of earlier releases means.
+fn merged_mark(section: &str) -> String {
+    format!("# These [[{section}]] tables are merged by name with those of the member's own file.")
+}
 
-/// Whether the `[[brokers]]` tables of these pushed settings are merged with those of the member's own file.
-pub(super) fn merges_brokers(settings: &str) -> bool {
-    settings.lines().any(|line| line == MERGES_BROKERS)
+/// Whether a section's tables in these pushed settings are merged with those of the member's own file.
+pub(super) fn is_merged(settings: &str, section: &str) -> bool {
+    let mark = merged_mark(section);
+    settings.lines().any(|line| line == mark)
 }
 
 /// Returns the pushed settings after one more push. Invalid TOML is returned unchanged, for the loader to report.
@@ -26,38 +29,42 @@ pub fn merge(before: &str, push: &str) -> String {
     let Ok(new) = push.parse::<Table>() else { return push.to_owned() };
     let before = if push.starts_with(REPLACES_ALL) { "" } else { before };
     let mut all = before.parse::<Table>().unwrap_or_default();
-    if all.is_empty() && !new.contains_key(SECTION) {
+    if all.is_empty() && !new.keys().any(|section| SECTIONS.iter().any(|(name, _)| name == section)) {
         // Nothing to merge, so the administrator's comments can stay.
         return push.to_owned();
     }
-    let mut hides_own = all.contains_key(SECTION) && !merges_brokers(before);
+    let hides_own = |section: &&str| {
+        // `brokers = []` stops all of them, also those of the member's own file.
+        let is_emptied = new.get(*section).and_then(Value::as_array).is_some_and(Vec::is_empty);
+        is_emptied || all.contains_key(*section) && !is_merged(before, section)
+    };
+    let (hiding, merged): (Vec<_>, Vec<_>) =
+        SECTIONS.into_iter().map(|(section, _)| section).partition(hides_own);
     for (section, entries) in new {
         let entries = match (all.remove(&section), entries) {
             (Some(Value::Table(mut before)), Value::Table(entries)) => {
                 before.extend(entries);
                 Value::Table(before)
             }
-            // `brokers = []` stops all of them, also those of the member's own file.
-            (_, Value::Array(tables)) if section == SECTION && tables.is_empty() => {
-                hides_own = true;
-                Value::Array(tables)
-            }
-            (Some(Value::Array(before)), Value::Array(tables)) if section == SECTION => {
-                Value::Array(merge_by_name(before, tables))
+            (Some(Value::Array(before)), Value::Array(tables)) if !tables.is_empty() => {
+                Value::Array(merge_by_id(id_key(&section), before, tables))
             }
             (_, entries) => entries,
         };
         all.insert(section, entries);
     }
-    if hides_own && let Some(Value::Array(tables)) = all.get_mut(SECTION) {
-        // No table of the member's own file is left for a removal to hide.
-        tables.retain(|table| table.get(REMOVE) != Some(&Value::Boolean(true)));
+    for section in hiding {
+        if let Some(Value::Array(tables)) = all.get_mut(section) {
+            // No table of the member's own file is left for a removal to hide.
+            tables.retain(|table| table.get(REMOVE) != Some(&Value::Boolean(true)));
+        }
     }
     let Ok(text) = toml::to_string(&all) else { return push.to_owned() };
-    if all.contains_key(SECTION) && !hides_own { format!("{MERGES_BROKERS}\n{text}") } else { text }
+    let marks = merged.into_iter().filter(|section| all.contains_key(*section));
+    marks.map(|section| merged_mark(section) + "\n").chain([text]).collect()
 }
 
-/// Lists what a text sets, in the units that a push replaces: `gateway.burst`, `brokers.NAME`, and `brokers` for `brokers = []`.
+/// Lists what a text sets, in the units that a push replaces: `gateway.burst`, `routes.MODEL`, and `brokers` for `brokers = []`.
 pub fn entries(settings: &str) -> BTreeMap<String, Value> {
     let mut entries = BTreeMap::new();
     for (section, value) in settings.parse::<Table>().unwrap_or_default() {
@@ -66,7 +73,7 @@ pub fn entries(settings: &str) -> BTreeMap<String, Value> {
                 entries.extend(keys.into_iter().map(|(key, value)| (format!("{section}.{key}"), value)));
             }
             Value::Array(tables) if !tables.is_empty() => entries.extend(tables.into_iter().map(|table| {
-                let name = table.get("name").and_then(Value::as_str).unwrap_or_default();
+                let name = table.get(id_key(&section)).and_then(Value::as_str).unwrap_or_default();
                 (format!("{section}.{name}"), table)
             })),
             other => drop(entries.insert(section, other)),
@@ -75,10 +82,15 @@ pub fn entries(settings: &str) -> BTreeMap<String, Value> {
     entries
 }
 
+/// The key that identifies the tables of a section.
+fn id_key(section: &str) -> &'static str {
+    SECTIONS.into_iter().find(|(name, _)| *name == section).map_or("name", |(_, id)| id)
+}
+
 /// Replaces tables in place, so that pushing the same table again changes nothing, and appends the new ones.
-fn merge_by_name(before: Vec<Value>, mut new: Vec<Value>) -> Vec<Value> {
+fn merge_by_id(id: &str, before: Vec<Value>, mut new: Vec<Value>) -> Vec<Value> {
     let replace = |old: Value| {
-        let same_name = new.iter().position(|table| table.get("name") == old.get("name"));
+        let same_name = new.iter().position(|table| table.get(id) == old.get(id));
         same_name.map_or(old, |index| new.remove(index))
     };
     let mut tables: Vec<_> = before.into_iter().map(replace).collect();

@@ -1,10 +1,13 @@
 //! What a running member does with settings that changed: some are put in force, the others wait for a restart.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
+
+use lineside_brokers::BrokerConfig;
 
 use super::{
-    Config, brokers,
+    Config,
     keys::{KEYS, Key},
+    tables::{SECTIONS, Table, path},
 };
 
 /// The settings that differ between two configurations.
@@ -16,6 +19,21 @@ pub struct ChangedKeys {
     pub later: Vec<String>,
 }
 
+impl ChangedKeys {
+    /// Drops the settings that have no effect on a member without a gateway.
+    pub fn drop_gateway_keys(&mut self) {
+        for keys in [&mut self.live, &mut self.later] {
+            keys.retain(|key| {
+                let section = key.split('.').next().unwrap_or_default();
+                let is_of_gateway = ["gateway", "jobs"].contains(&section)
+                    || SECTIONS.iter().any(|(name, _)| *name == section);
+                // Any member can keep copies of the gateways' jobs.
+                key.starts_with("jobs.engine") || !is_of_gateway
+            });
+        }
+    }
+}
+
 /// Compares two configurations, setting by setting.
 pub fn changed_keys(old: &Config, new: &Config) -> ChangedKeys {
     let differs = KEYS.iter().filter(|key| (key.get)(old) != (key.get)(new));
@@ -23,9 +41,17 @@ pub fn changed_keys(old: &Config, new: &Config) -> ChangedKeys {
     let paths = |keys: Vec<&Key>| keys.into_iter().map(Key::path).collect();
     let mut changed = ChangedKeys { live: paths(live), later: paths(later) };
     if old.brokers != new.brokers {
-        changed.later.push(brokers::SECTION.to_owned());
+        changed.later.push(BrokerConfig::SECTION.to_owned());
     }
+    let (old, new) = (&old.gateway.routing, &new.gateway.routing);
+    changed.live.extend(changed_tables(&old.upstreams, &new.upstreams));
+    changed.live.extend(changed_tables(&old.routes, &new.routes));
     changed
+}
+
+/// The tables that are new, different or gone, as `upstreams.NAME`.
+fn changed_tables<T: Table>(old: &[T], new: &[T]) -> BTreeSet<String> {
+    old.iter().chain(new).filter(|table| !(old.contains(table) && new.contains(table))).map(path).collect()
 }
 
 /// The change of one `[[brokers]]` table, by its name. Members list these among the settings that need a restart.
@@ -77,6 +103,7 @@ impl Config {
     /// Takes over those settings of another configuration that can be put in force while a member runs.
     pub fn take_live(&mut self, new: &Self) {
         KEYS.iter().filter_map(|key| key.take).for_each(|take| take(self, new));
+        self.gateway.routing.clone_from(&new.gateway.routing);
     }
 }
 

@@ -9,8 +9,12 @@ use std::{
 
 use lineside_brokers::Finished;
 use lineside_client::Policy;
-use lineside_gateway::{KeysMode, ModelControl, Network, Tls};
+use lineside_gateway::{
+    KeysMode, ModelControl, Network, Tls,
+    upstream::config::{Protocol, Reason, UnsureMode},
+};
 use lineside_jobs::EngineSecret;
+use lineside_wire::ModelName;
 
 use super::{
     Control, DEFAULT_PORT, LogFormat, MaybeFile, Preset,
@@ -30,6 +34,10 @@ pub(crate) enum Raw {
     Text(String),
     /// `123` in a file.
     Integer(i64),
+    /// `0.5` in a file.
+    Float(f64),
+    /// `[0.5, 1]` in a file.
+    Numbers(Vec<f64>),
     /// `true` in a file.
     Bool(bool),
     /// `["…", "…"]` in a file.
@@ -42,7 +50,12 @@ impl Raw {
     fn text(&self) -> Option<&str> {
         match self {
             Self::Text(text) => Some(text.trim()),
-            Self::Integer(_) | Self::Bool(_) | Self::List(_) | Self::Other(_) => None,
+            Self::Integer(_)
+            | Self::Float(_)
+            | Self::Numbers(_)
+            | Self::Bool(_)
+            | Self::List(_)
+            | Self::Other(_) => None,
         }
     }
 
@@ -51,8 +64,12 @@ impl Raw {
         match self {
             Self::Text(text) => format!("{:?}", without_login(text)),
             Self::Integer(number) => number.to_string(),
+            Self::Float(number) => format!("{number:?}"),
+            Self::Numbers(numbers) => format!("{numbers:?}"),
             Self::Bool(flag) => flag.to_string(),
-            Self::List(entries) => format!("{entries:?}"),
+            Self::List(entries) => {
+                format!("{:?}", entries.iter().map(|text| without_login(text)).collect::<Vec<_>>())
+            }
             Self::Other(kind) => (*kind).to_owned(),
         }
     }
@@ -79,7 +96,7 @@ impl Setting for bool {
         match raw {
             Raw::Bool(flag) => Some(*flag),
             Raw::Text(text) => text.trim().parse().ok(),
-            Raw::Integer(_) | Raw::List(_) | Raw::Other(_) => None,
+            Raw::Integer(_) | Raw::List(_) | Raw::Float(_) | Raw::Numbers(_) | Raw::Other(_) => None,
         }
     }
 
@@ -88,17 +105,54 @@ impl Setting for bool {
     }
 }
 
-impl Setting for u32 {
+impl Setting for u64 {
     fn read(raw: &Raw) -> Option<Self> {
         match raw {
             Raw::Integer(number) => Self::try_from(*number).ok(),
             Raw::Text(text) => text.trim().parse().ok(),
-            Raw::Bool(_) | Raw::List(_) | Raw::Other(_) => None,
+            Raw::Bool(_) | Raw::List(_) | Raw::Float(_) | Raw::Numbers(_) | Raw::Other(_) => None,
         }
     }
 
     fn write(&self) -> toml::Value {
-        toml::Value::Integer(i64::from(*self))
+        toml::Value::Integer(i64::try_from(*self).unwrap_or(i64::MAX))
+    }
+}
+
+impl Setting for u32 {
+    fn read(raw: &Raw) -> Option<Self> {
+        u64::read(raw).and_then(|number| number.try_into().ok())
+    }
+
+    fn write(&self) -> toml::Value {
+        u64::from(*self).write()
+    }
+}
+
+impl Setting for f64 {
+    fn read(raw: &Raw) -> Option<Self> {
+        let number = match raw {
+            Raw::Float(number) => *number,
+            Raw::Integer(number) => *number as Self,
+            Raw::Text(text) => text.trim().parse().ok()?,
+            Raw::Numbers(_) | Raw::Bool(_) | Raw::List(_) | Raw::Other(_) => return None,
+        };
+        number.is_finite().then_some(number)
+    }
+
+    fn write(&self) -> toml::Value {
+        toml::Value::Float(*self)
+    }
+}
+
+impl Setting for [f64; 2] {
+    fn read(raw: &Raw) -> Option<Self> {
+        let Raw::Numbers(numbers) = raw else { return None };
+        Self::try_from(numbers.as_slice()).ok().filter(|pair| pair.iter().all(|number| number.is_finite()))
+    }
+
+    fn write(&self) -> toml::Value {
+        self.to_vec().write()
     }
 }
 
@@ -172,6 +226,16 @@ impl Setting for String {
     }
 }
 
+impl Setting for ModelName {
+    fn read(raw: &Raw) -> Option<Self> {
+        raw.text()?.parse().ok()
+    }
+
+    fn write(&self) -> toml::Value {
+        toml::Value::String(self.to_string())
+    }
+}
+
 impl Setting for EngineSecret {
     fn read(raw: &Raw) -> Option<Self> {
         raw.text().and_then(Self::new)
@@ -218,6 +282,19 @@ impl InBytes {
 
     pub(super) fn write<T: TryInto<u64> + Copy>(bytes: &T) -> toml::Value {
         Size((*bytes).try_into().unwrap_or(u64::MAX)).write()
+    }
+}
+
+/// Reads and writes a number of bytes as a size with its unit, or as `"none"`.
+pub(crate) struct SizeOrNone;
+
+impl SizeOrNone {
+    pub(super) fn read(raw: &Raw) -> Option<Option<u64>> {
+        OrNone::read::<Size>(raw).map(|size| size.map(|Size(bytes)| bytes))
+    }
+
+    pub(super) fn write(bytes: &Option<u64>) -> toml::Value {
+        OrNone::write(&bytes.map(Size))
     }
 }
 
@@ -274,7 +351,7 @@ pub(super) fn read_list<T>(raw: &Raw, read: impl Fn(&Raw) -> Option<T>) -> Optio
         Raw::Text(text) => {
             text.split(',').filter(|part| !part.trim().is_empty()).map(str::to_owned).collect()
         }
-        Raw::Integer(_) | Raw::Bool(_) | Raw::Other(_) => return None,
+        Raw::Integer(_) | Raw::Bool(_) | Raw::Float(_) | Raw::Numbers(_) | Raw::Other(_) => return None,
     };
     entries.into_iter().map(|entry| read(&Raw::Text(entry))).collect()
 }
@@ -295,6 +372,16 @@ pub(super) fn read_or_auto<T>(raw: &Raw, read: impl Fn(&Raw) -> Option<T>) -> Op
     match raw.text() {
         Some(AUTO) => Some(None),
         Some(_) | None => read(raw).map(Some),
+    }
+}
+
+impl Setting for Reason {
+    fn read(raw: &Raw) -> Option<Self> {
+        Self::ALL.into_iter().find(|reason| Some(reason.name()) == raw.text())
+    }
+
+    fn write(&self) -> toml::Value {
+        toml::Value::String(self.name().to_owned())
     }
 }
 
@@ -334,6 +421,8 @@ words! {
     KeysMode { "optional" = Optional, "required" = Required }
     ModelControl { "keys" = Keys, "open" = Open, "off" = Off }
     Finished { "keep" = Keep, "move" = Move }
+    Protocol { "lineside" = Lineside, "oip" = Oip, "openai" = OpenAi }
+    UnsureMode { "wait" = Wait, "job" = Job }
 }
 
 #[cfg(test)]

@@ -3,11 +3,14 @@
 use std::fmt::Write as _;
 
 use lineside_brokers::BrokerConfig;
+use lineside_gateway::upstream::config::{RouteConfig, RoutingConfig, TargetConfig, UpstreamConfig};
 
 use super::{
-    Config, brokers,
+    Config,
     keys::KEYS,
     load::{LoadedConfig, Origin},
+    routes::TARGETS,
+    tables::{Table, path},
 };
 
 /// The head of every file that is written.
@@ -16,12 +19,6 @@ const HEAD: &str = "\
 # An environment variable overrides this file (gateway.deadline is LINESIDE__GATEWAY__DEADLINE), and a flag both.
 # Durations look like 250ms, 5s, 2m or 1h, and sizes like 512B, 64KiB, 64MiB or 1GiB. Unknown keys are rejected.
 # `lineside config check FILE` finds errors; `lineside config show --origin` shows where each value comes from.
-";
-
-/// What stands before the keys of `[[brokers]]` where there is none.
-const BROKERS: &str = "\
-# One section for each watched folder or broker. By default there is none. These are the keys:
-# [[brokers]]
 ";
 
 /// How settings are written for people.
@@ -65,27 +62,62 @@ pub fn show_text(loaded: &LoadedConfig, style: Style) -> String {
         }
         text.push('\n');
     }
-    for broker in &loaded.config.brokers {
-        text.push_str("\n[[brokers]]\n");
-        for key in brokers::KEYS {
-            let _ = writeln!(text, "{} = {}", key.name, (key.get)(broker));
-        }
-    }
+    write_tables(&mut text, loaded, style);
     if style == Style::Comments {
-        if loaded.config.brokers.is_empty() {
-            text.push_str(BROKERS);
-            for key in brokers::KEYS {
-                for about in key.about.lines() {
-                    let _ = writeln!(text, "# {about}");
-                }
-                let default = (key.get)(&BrokerConfig::default());
-                let _ = write!(text, "# Allowed: {}.\n# {} = {default}\n\n", key.allowed, key.name);
-            }
-        }
         text.truncate(text.trim_end().len());
         text.push('\n');
     }
     text
+}
+
+fn write_tables(text: &mut String, loaded: &LoadedConfig, style: Style) {
+    let (brokers, RoutingConfig { upstreams, routes }) =
+        (&loaded.config.brokers, &loaded.config.gateway.routing);
+    let origin = |path: String| (style == Style::Origins).then(|| loaded.origin(&path));
+    for broker in brokers {
+        write_table(text, broker, origin(path(broker)));
+    }
+    for upstream in upstreams {
+        write_table(text, upstream, origin(path(upstream)));
+    }
+    for route in routes {
+        write_table(text, route, origin(path(route)));
+        route.targets.iter().for_each(|target| write_table(text, target, None));
+    }
+    if style == Style::Comments {
+        if brokers.is_empty() {
+            write_sample::<BrokerConfig>(text);
+        }
+        if upstreams.is_empty() {
+            write_sample::<UpstreamConfig>(text);
+        }
+        if routes.is_empty() {
+            write_sample::<RouteConfig>(text);
+            write_sample::<TargetConfig>(text);
+        }
+    }
+}
+
+fn write_table<T: Table>(text: &mut String, table: &T, origin: Option<&Origin>) {
+    let header = format!("[[{}]]", T::SECTION);
+    let _ = match origin {
+        Some(origin) => writeln!(text, "\n{header:40} # {origin}"),
+        None => writeln!(text, "\n{header}"),
+    };
+    for key in T::KEYS {
+        let _ = writeln!(text, "{} = {}", key.name, (key.get)(table));
+    }
+}
+
+/// Writes the keys of a kind of table as comments.
+fn write_sample<T: Table>(text: &mut String) {
+    let _ = writeln!(text, "# {} These are the keys:\n# [[{}]]", T::ABOUT, T::SECTION);
+    for key in T::KEYS {
+        for about in key.about.lines().map(str::trim_start) {
+            let _ = writeln!(text, "# {about}");
+        }
+        let _ = write!(text, "# Allowed: {}.\n# {} = {}\n\n", key.allowed, key.name, (key.get)(&T::blank()));
+    }
 }
 
 /// The settings as JSON: section, key, then value and origin.
@@ -104,16 +136,25 @@ pub fn show_json(loaded: &LoadedConfig) -> serde_json::Value {
         let section = sections.entry(key.section).or_insert_with(|| serde_json::json!({}));
         section[key.name] = value;
     }
-    if !loaded.config.brokers.is_empty() {
-        let table = |broker| {
-            let value =
-                |key: &brokers::BrokerKey| (key.name.to_owned(), serde_json::json!((key.get)(broker)));
-            brokers::KEYS.iter().map(value).collect::<serde_json::Map<_, _>>().into()
-        };
-        let tables = loaded.config.brokers.iter().map(table).collect();
-        sections.insert(brokers::SECTION.to_owned(), serde_json::Value::Array(tables));
+    let RoutingConfig { upstreams, routes } = &loaded.config.gateway.routing;
+    let route = |route: &RouteConfig| {
+        let mut json = table_json(route);
+        json[TARGETS] = route.targets.iter().map(table_json).collect();
+        json
+    };
+    let arrays: [(&str, Vec<_>); 3] = [
+        (BrokerConfig::SECTION, loaded.config.brokers.iter().map(table_json).collect()),
+        (UpstreamConfig::SECTION, upstreams.iter().map(table_json).collect()),
+        (RouteConfig::SECTION, routes.iter().map(route).collect()),
+    ];
+    for (section, tables) in arrays.into_iter().filter(|(_, tables)| !tables.is_empty()) {
+        sections.insert(section.to_owned(), serde_json::Value::Array(tables));
     }
     serde_json::Value::Object(sections)
+}
+
+fn table_json<T: Table>(table: &T) -> serde_json::Value {
+    T::KEYS.iter().map(|key| (key.name, serde_json::json!((key.get)(table)))).collect()
 }
 
 /// The sample file: every key with its default and what it means.

@@ -1,5 +1,7 @@
 //! Stories of settings: where they come from, what is refused, and that the samples load.
 
+mod routing;
+
 use std::{path::Path, time::Duration};
 
 use lineside_brokers::Finished;

@@ -148,7 +148,7 @@ fn compare(source: &ConfigSource, started: &Config, has_gateway: bool, text: &st
         mistakes: invalid.mistakes.iter().map(|one| format!("{}: {}", one.what(), one.why())).collect(),
         ..SettingsResult::default()
     };
-    let new = match source.load_with(text.as_bytes()).and_then(|new| new.check_paths().map(|()| new)) {
+    let new = match source.load_with(text.as_bytes()).and_then(|new| new.check(has_gateway).map(|()| new)) {
         Ok(new) => new,
         Err(invalid) => return wrong(invalid),
     };
@@ -167,24 +167,27 @@ fn compare(source: &ConfigSource, started: &Config, has_gateway: bool, text: &st
         return SettingsResult { mistakes, ..SettingsResult::default() };
     }
     let present = source.load().map_or_else(|_| started.clone(), |loaded| loaded.config);
-    let ChangedKeys { mut live, .. } = changed_keys(&present, &new.config);
-    let ChangedKeys { mut later, .. } = changed_keys(started, &new.config);
-    let brokers = BrokerChange::between(started, &new.config);
-    if !has_gateway || brokers.is_empty() {
-        // Only gateways take requests from brokers, and the order of the tables means nothing.
-        later.retain(|key| key != "brokers");
-    } else {
-        later.extend(brokers.iter().map(BrokerChange::to_string));
-    }
-    if !has_gateway {
-        // They are in force nowhere here. Any member can keep copies of the gateways' jobs.
-        for keys in [&mut live, &mut later] {
-            keys.retain(|key| {
-                key.starts_with("jobs.engine") || !key.starts_with("gateway.") && !key.starts_with("jobs.")
-            });
+    if has_gateway {
+        // Only of upstreams that change: a file that was lost later must not block every other push.
+        let mistakes = new.missing_upstream_files(&present.gateway.routing.upstreams);
+        if !mistakes.is_empty() {
+            return wrong(InvalidConfig { mistakes });
         }
     }
-    SettingsResult { live, later, ..SettingsResult::default() }
+    let mut changed = ChangedKeys {
+        live: changed_keys(&present, &new.config).live,
+        later: changed_keys(started, &new.config).later,
+    };
+    let brokers = BrokerChange::between(started, &new.config);
+    if !has_gateway {
+        changed.drop_gateway_keys();
+    } else if brokers.is_empty() {
+        // The order of the tables means nothing.
+        changed.later.retain(|key| key != "brokers");
+    } else {
+        changed.later.extend(brokers.iter().map(BrokerChange::to_string));
+    }
+    SettingsResult { live: changed.live, later: changed.later, ..SettingsResult::default() }
 }
 
 #[cfg(test)]
@@ -233,6 +236,26 @@ mod tests {
     }
 
     #[test]
+    fn pushed_routes_need_their_upstream_and_its_key_on_gateways_only() {
+        let home = tempfile::tempdir().expect("a directory");
+        let source = source(home.path());
+        let started = source.load().expect("good").config;
+        let route = "routes = [{ model = 'add', targets = [{ upstream = 'hq', when = ['full'] }] }]\n";
+        let both = format!(
+            "{route}upstreams = [{{ name = 'hq', urls = 'http://hq.test', protocol = 'oip', key_file = 'hq.key' }}]"
+        );
+        for (text, why) in [(route, "unknown upstream"), (&both, "secrets/hq.key")] {
+            let result = compare(&source, &started, true, text);
+            assert!(result.mistakes.len() == 1 && result.mistakes[0].contains(why), "{result:?}");
+            assert_eq!(compare(&source, &started, false, text), SettingsResult::default());
+        }
+        std::fs::create_dir(home.path().join("secrets")).expect("writable");
+        std::fs::write(home.path().join("secrets/hq.key"), "key").expect("writable");
+        let result = compare(&source, &started, true, &both);
+        assert!(result.live == ["upstreams.hq", "routes.add"] && result.later.is_empty(), "{result:?}");
+    }
+
+    #[test]
     fn what_is_wrong_or_each_machines_own_is_refused() {
         let home = tempfile::tempdir().expect("a directory");
         let source = source(home.path());
@@ -240,6 +263,7 @@ mod tests {
         for (text, why) in [
             ("[gateway]\nburst = \"many\"\n", "burst"),
             ("[member]\nname = \"press\"\n", "specific to each machine"),
+            ("member.data_dir = \"/etc\"\n", "specific to each machine"),
             ("no settings", ""),
         ] {
             let result = compare(&source, &started, true, text);

@@ -34,8 +34,10 @@ impl Reloader {
         while orders.changed().await.is_ok() {
             self.systemd.reloading();
             let config_source = self.config_source.clone();
+            let has_gateway = self.gateway.is_some();
             let loaded = files.run(move || {
-                let checked = config_source.load().and_then(|loaded| loaded.check_paths().map(|()| loaded));
+                let checked =
+                    config_source.load().and_then(|loaded| loaded.check(has_gateway).map(|()| loaded));
                 Ok(checked)
             });
             match loaded.await {
@@ -60,17 +62,11 @@ impl Reloader {
     fn put_in_force(&self, loaded: LoadedConfig) {
         let present = Arc::clone(&self.settings.borrow());
         let new = loaded.config;
-        let ChangedKeys { mut live, mut later } = changed_keys(&present, &new);
+        let mut changed = changed_keys(&present, &new);
         if self.gateway.is_none() {
-            // A gateway's settings are in force nowhere here, and a restart would not change that.
-            for keys in [&mut live, &mut later] {
-                keys.retain(|key| {
-                    let section = key.split('.').next().unwrap_or_default();
-                    // Any member can keep copies of the gateways' jobs.
-                    key.starts_with("jobs.engine") || !["gateway", "jobs", "brokers"].contains(&section)
-                });
-            }
+            changed.drop_gateway_keys();
         }
+        let ChangedKeys { live, later } = changed;
         let mut next = Config::clone(&present);
         next.take_live(&new);
         if let Some((services, with_models)) = &self.gateway {
@@ -143,6 +139,14 @@ mod tests {
         let now = machine.reads("[gateway]\nrate_per_second = 7\nhttp = \"127.0.0.1:1\"\n").await;
         assert_eq!(now.gateway.rate_per_second, 7);
         assert_eq!(now.gateway.http, Config::default().gateway.http);
+    }
+
+    #[tokio::test]
+    async fn routes_are_in_force_without_a_restart() {
+        let mut machine = Machine::start("");
+        let route = "routes = [{ model = 'small', targets = [{ model = 'large', when = ['failed'] }] }]";
+        assert_eq!(machine.reads(route).await.gateway.routing.routes.len(), 1);
+        assert!(machine.reads("").await.gateway.routing.routes.is_empty());
     }
 
     #[tokio::test]

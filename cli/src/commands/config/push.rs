@@ -298,7 +298,8 @@ async fn check_all(
     let mut mistakes = Vec::new();
     for row in members {
         let result = push.ask(row.node, SettingsStep::Check).await.map_err(|error| not_answered(&error))?;
-        mistakes.extend(result.mistakes.iter().map(|mistake| format!("{}: {mistake}", label(rows, row))));
+        mistakes
+            .extend(explained(&result).into_iter().map(|mistake| format!("{}: {mistake}", label(rows, row))));
         results.insert(row.node, result);
     }
     if mistakes.is_empty() {
@@ -306,6 +307,17 @@ async fn check_all(
     }
     let what = "nothing was changed: the settings cannot be used everywhere";
     Err(Failure::new(Exit::Config, what, mistakes.join("\n"), "fix them, or choose members with --to LABEL"))
+}
+
+/// A member's mistakes. One that does not know routes would blame a file that this command has found valid.
+fn explained(SettingsResult { mistakes, .. }: &SettingsResult) -> Vec<&str> {
+    let is_unknown = |mistake: &String| {
+        mistake.contains("unknown key upstreams:") || mistake.contains("unknown key routes:")
+    };
+    if mistakes.iter().any(is_unknown) {
+        return vec!["runs an earlier release without [[upstreams]] and [[routes]]: upgrade it first"];
+    }
+    mistakes.iter().map(String::as_str).collect()
 }
 
 /// Has every member store the settings, or none.
@@ -413,6 +425,18 @@ mod tests {
             told(&[Pushed::new("press".to_owned(), merged)], true),
             "press: brokers (needs a restart); would stop camera-4\n"
         );
+    }
+
+    #[test]
+    fn a_release_without_routes_is_named_as_the_cause() {
+        let result = |mistake: &str| SettingsResult {
+            mistakes: vec![mistake.to_owned()],
+            ..SettingsResult::default()
+        };
+        let earlier = result("settings.toml:1: unknown key routes: no setting has this name");
+        assert!(explained(&earlier)[0].contains("upgrade it"));
+        let other = "settings.toml:2: unknown key routes.weight: no setting has this name";
+        assert_eq!(explained(&result(other)), [other]);
     }
 
     #[test]

@@ -1,0 +1,268 @@
+//! Reads arrays of tables, such as `[[brokers]]`. Each kind has one row per key, as in [`super::keys`].
+
+use std::{borrow::Cow, collections::BTreeMap, ops::Range};
+
+use lineside_brokers::BrokerConfig;
+use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
+use toml::{Spanned, de::DeValue};
+
+use super::{
+    error::Mistake,
+    load::{Origin, raw_spanned},
+    setting::Raw,
+};
+
+/// The top-level arrays of tables, each with the key that identifies a table.
+pub(super) const SECTIONS: [(&str, &str); 3] =
+    [section::<BrokerConfig>(), section::<UpstreamConfig>(), section::<RouteConfig>()];
+
+/// The key of a pushed table that removes the table of the same name.
+pub(super) const REMOVE: &str = "remove";
+
+/// Keys whose rejected value is not quoted: it may hold a credential, and mistakes are logged.
+const UNQUOTED: [&str; 3] = ["urls", "proxy", "key_file"];
+
+/// Names under which other products take a credential itself.
+const INLINE_CREDENTIALS: [&str; 4] = ["key", "api_key", "token", "password"];
+
+/// Most edits between an unknown name and the one that is suggested.
+pub(super) const EDITS_MAX: usize = 2;
+
+/// What is wrong with a table as a whole, and what to do.
+pub(super) type Problem = (String, &'static str);
+
+/// A value in a file, with its position.
+pub(super) type Item<'a> = Spanned<DeValue<'a>>;
+
+/// One kind of table.
+pub(super) trait Table: Clone + PartialEq + 'static {
+    /// The name between the double brackets.
+    const SECTION: &'static str;
+    /// The comment above its keys in the sample file.
+    const ABOUT: &'static str;
+    /// Most tables in force.
+    const COUNT_MAX: usize;
+    /// What the section takes, to end the sentence "allowed is …".
+    const ALLOWED: &'static str;
+    /// In the order of the sample file. In a top-level table, the first one identifies it.
+    const KEYS: &'static [TableKey<Self>];
+    /// The keys without a default.
+    const REQUIRED: &'static [&'static str];
+    /// The key that [`Self::read_nested`] reads.
+    const NESTED: Option<&'static str> = None;
+
+    /// A table in which no key is set.
+    fn blank() -> Self;
+
+    /// What no two tables of a list share.
+    fn id(&self) -> String;
+
+    /// Checks the keys against each other, and against the tables before this one.
+    fn problem(&self, others: &[Self]) -> Option<Problem>;
+
+    /// Reads the tables within this one, after its own keys.
+    fn read_nested(&mut self, _tables: &Item<'_>, _reader: &mut Reader<'_>) {}
+
+    /// The full name of a key that belongs in a nested table.
+    fn nested_key(_name: &str) -> Option<String> {
+        None
+    }
+}
+
+pub(super) struct TableKey<T> {
+    pub(super) name: &'static str,
+    /// What values it takes, to end the sentence "allowed is …".
+    pub(super) allowed: &'static str,
+    /// What it does and what another value costs; lines of at most 100 characters.
+    pub(super) about: &'static str,
+    /// Reads a value; `false` when it is not allowed.
+    pub(super) set: fn(&mut T, &Raw) -> bool,
+    /// The value as TOML.
+    pub(super) get: fn(&T) -> toml::Value,
+}
+
+/// The rows of [`Table::KEYS`]. Parentheses name a field that is not called like its key, `as` another way to write its
+/// type, and `if` a rule for its values.
+macro_rules! table_keys {
+    (@field $table:ident $name:ident) => { $table.$name };
+    (@field $table:ident $name:ident $group:ident $field:ident) => { $table.$group.$field };
+    (@form $function:ident) => { $crate::setting::Setting::$function };
+    (@form $function:ident $form:ident) => { $form::$function };
+    ($(
+        $name:ident $(($group:ident.$field:ident))?: $allowed:literal $(as $form:ident)? $(, if $valid:expr)?;
+        $about:literal
+    )*) => {
+        &[$($crate::tables::TableKey::<Self> {
+            name: stringify!($name),
+            allowed: $allowed,
+            about: $about,
+            set: |table, raw| {
+                let field = &mut table_keys!(@field table $name $($group $field)?);
+                let Some(value) = table_keys!(@form read $($form)?)(raw) else { return false };
+                $(if !$crate::keys::check(&value, &*field, $valid) {
+                    return false;
+                })?
+                *field = value;
+                true
+            },
+            get: |table| table_keys!(@form write $($form)?)(&table_keys!(@field table $name $($group $field)?)),
+        },)*]
+    };
+}
+pub(super) use table_keys;
+
+/// The name of a top-level table among origins and changes: `upstreams.hq`.
+pub(super) fn path<T: Table>(table: &T) -> String {
+    format!("{}.{}", T::SECTION, table.id())
+}
+
+const fn section<T: Table>() -> (&'static str, &'static str) {
+    (T::SECTION, T::KEYS[0].name)
+}
+
+/// Reads the tables of one file.
+pub(super) struct Reader<'a> {
+    /// Where a part of the file is.
+    pub(super) place: &'a dyn Fn(Range<usize>) -> Origin,
+    pub(super) origins: &'a mut BTreeMap<String, Origin>,
+    pub(super) mistakes: &'a mut Vec<Mistake>,
+}
+
+impl Reader<'_> {
+    /// Reads a top-level section, and merges it by name into `base`. `None`: the file is the member's own, which has
+    /// nothing to remove.
+    pub(super) fn section<T: Table>(&mut self, section: &Item<'_>, base: Option<Vec<T>>) -> Vec<T> {
+        let entries = self.entries::<T>(section);
+        let mut named = BTreeMap::<&str, usize>::new();
+        for id in entries.iter().filter_map(id_of::<T>) {
+            *named.entry(id).or_default() += 1;
+        }
+        let may_remove = base.is_some();
+        let base = base.unwrap_or_default();
+        let mut tables: Vec<_> = base.iter().filter(|old| !named.contains_key(&*old.id())).cloned().collect();
+        for entry in entries {
+            if may_remove && entry.get_ref().get(REMOVE).is_some() {
+                if !is_removal::<T>(entry, &named) {
+                    let id = T::KEYS[0].name;
+                    let why = format!(
+                        "a removal has only a {id} and remove = true, and no other table has its {id}"
+                    );
+                    self.conflict::<T>(
+                        entry.span(),
+                        (why, "leave out remove, or everything else for this name"),
+                    );
+                }
+                continue;
+            }
+            if tables.len() == T::COUNT_MAX {
+                self.not_allowed::<T>(section);
+                return Vec::new();
+            }
+            let table = self.table(entry, T::blank(), &tables);
+            self.origins.insert(path(&table), (self.place)(entry.span()));
+            tables.push(table);
+        }
+        // A replaced table keeps its position: another order would count as a change.
+        let base: Vec<_> = base.iter().map(T::id).collect();
+        tables.sort_by_cached_key(|table| {
+            let id = table.id();
+            base.iter().position(|old| *old == id).unwrap_or(usize::MAX)
+        });
+        tables
+    }
+
+    /// The elements of an array of tables. Any other value is a mistake, and has none.
+    pub(super) fn entries<'i, 't, T: Table>(&mut self, section: &'i Item<'t>) -> &'i [Item<'t>] {
+        if let DeValue::Array(entries) = section.get_ref() {
+            return entries;
+        }
+        self.not_allowed::<T>(section);
+        &[]
+    }
+
+    /// Reads one table on top of its defaults, and checks it.
+    pub(super) fn table<T: Table>(&mut self, entry: &Item<'_>, mut table: T, others: &[T]) -> T {
+        let DeValue::Table(values) = entry.get_ref() else {
+            self.not_allowed::<T>(entry);
+            return table;
+        };
+        let told = self.mistakes.len();
+        for (name, value) in values.iter().filter(|(name, _)| T::NESTED != Some(&**name.get_ref())) {
+            let mistake = set(&mut table, name, value, (self.place)(name.span()));
+            self.mistakes.extend(mistake);
+        }
+        if let Some(nested) = T::NESTED.and_then(|name| entry.get_ref().get(name)) {
+            table.read_nested(nested, self);
+        }
+        // A key that was not understood is not missing as well.
+        if self.mistakes.len() == told {
+            let missing = T::REQUIRED.iter().find(|name| entry.get_ref().get(**name).is_none());
+            let missing = missing.map(|name| (format!("{name} is missing"), "add it to this table"));
+            if let Some(problem) = missing.or_else(|| table.problem(others)) {
+                self.conflict::<T>(entry.span(), problem);
+            }
+        }
+        table
+    }
+
+    pub(super) fn not_allowed<T: Table>(&mut self, value: &Item<'_>) {
+        self.mistakes.push(Mistake::NotAllowed {
+            place: (self.place)(value.span()),
+            key: T::SECTION.to_owned(),
+            value: raw_spanned(value).describe(),
+            allowed: T::ALLOWED,
+        });
+    }
+
+    fn conflict<T: Table>(&mut self, span: Range<usize>, (why, remedy): Problem) {
+        self.mistakes.push(Mistake::Conflict { place: (self.place)(span), key: T::SECTION, why, remedy });
+    }
+}
+
+fn id_of<'a, T: Table>(entry: &'a Item<'_>) -> Option<&'a str> {
+    entry.get_ref().get(T::KEYS[0].name)?.get_ref().as_str()
+}
+
+/// Whether a table is a valid removal, and the only one of its name. `named` counts the names in its file.
+fn is_removal<T: Table>(entry: &Item<'_>, named: &BTreeMap<&str, usize>) -> bool {
+    let is_valid = |id: &str| {
+        let mut table = T::blank();
+        (T::KEYS[0].set)(&mut table, &Raw::Text(id.to_owned())) && table.id() == id
+    };
+    matches!(entry.get_ref(), DeValue::Table(values) if values.len() == 2)
+        && entry.get_ref().get(REMOVE).is_some_and(|value| matches!(value.get_ref(), DeValue::Boolean(true)))
+        && id_of::<T>(entry).is_some_and(|id| is_valid(id) && named.get(id) == Some(&1))
+}
+
+/// Sets one key of a table, or says why not.
+fn set<T: Table>(
+    table: &mut T,
+    name: &Spanned<Cow<'_, str>>,
+    value: &Item<'_>,
+    place: Origin,
+) -> Option<Mistake> {
+    let name: &str = name.get_ref();
+    let Some(key) = T::KEYS.iter().find(|key| key.name == name) else {
+        return Some(unknown::<T>(name, place));
+    };
+    let raw = raw_spanned(value);
+    if (key.set)(table, &raw) {
+        return None;
+    }
+    let value = if UNQUOTED.contains(&name) { "what is there".to_owned() } else { raw.describe() };
+    Some(Mistake::NotAllowed { place, key: format!("{}.{name}", T::SECTION), value, allowed: key.allowed })
+}
+
+fn unknown<T: Table>(name: &str, place: Origin) -> Mistake {
+    if T::SECTION == UpstreamConfig::SECTION && INLINE_CREDENTIALS.contains(&name) {
+        let why = format!("{name} would show the key to everyone who reads the settings: use key_file");
+        let remedy =
+            "put the key into a file in the data directory's secrets/, and name that file with key_file";
+        return Mistake::Conflict { place, key: T::SECTION, why, remedy };
+    }
+    let distance = |known: &&str| strsim::damerau_levenshtein(name, known);
+    let known = T::KEYS.iter().map(|key| key.name).chain(T::NESTED);
+    let nearest = known.min_by_key(distance).filter(|known| distance(known) <= EDITS_MAX);
+    let suggestion = T::nested_key(name).or_else(|| Some(format!("{}.{}", T::SECTION, nearest?)));
+    Mistake::UnknownKey { place, key: format!("{}.{name}", T::SECTION), suggestion }
+}
