@@ -56,6 +56,7 @@ impl Shell {
             ("0.0.0.0:7444", format!("127.0.0.1:{udp_2}")),
             ("0.0.0.0:8081", format!("127.0.0.1:{http_2}")),
             ("localhost:8080", format!("127.0.0.1:{http_1}")),
+            ("localhost:8081", format!("127.0.0.1:{http_2}")),
         ];
         let environment = vec![
             ("LINESIDE__MEMBER__LISTEN", format!("127.0.0.1:{udp_1}")),
