@@ -43,6 +43,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::JOBS_FORWARD, &[Node, Gateway]),
     // The servers that keep copies of jobs serve members alone.
     (method::JOBS_ENGINE_CONNECT, &[Node, Gateway]),
+    (method::BUDGET_BORROW, &[Node, Gateway]),
     (method::MEMBER_STATE, &[Node, Gateway, Admin]),
     // Beside admins only the member itself, by a command on its own machine: checked where it is served.
     (method::MEMBER_DRAIN, &[Node, Gateway, Admin]),

@@ -55,6 +55,12 @@ impl Floor {
         Self::make(models, turn::take_all().await)
     }
 
+    /// Another empty cluster in this one's turn. Waiting for a second turn could deadlock with other stories.
+    #[must_use]
+    pub fn second_site(&self, models: &[&str]) -> Self {
+        Self::make(models, turn::none())
+    }
+
     /// A formed cluster of these nodes, which serve `add`, and a gateway called `gateway`.
     pub async fn with_nodes<const N: usize>(names: [&str; N]) -> Self {
         let mut floor = Self::empty(&["add"]).await;

@@ -19,3 +19,8 @@ pub(crate) async fn take() -> Turn {
 pub(crate) async fn take_all() -> Turn {
     TURNS.acquire_many(CLUSTERS_MAX).await.expect("the semaphore is never closed")
 }
+
+/// No place, for a cluster that shares another's.
+pub(crate) fn none() -> Turn {
+    TURNS.try_acquire_many(0).expect("the semaphore is never closed")
+}

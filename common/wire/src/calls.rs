@@ -79,6 +79,8 @@ pub mod method {
     /// A connection with the server here that keeps copies of jobs: [`EngineConnectParams`](crate::EngineConnectParams) to `{}`,
     /// then the stream carries its bytes.
     pub const JOBS_ENGINE_CONNECT: &str = "jobs.engine.connect";
+    /// Asks another gateway for a part of an upstream's daily budget; `docs/PROTOCOL.md` has its params and result.
+    pub const BUDGET_BORROW: &str = "budget.borrow";
     /// What a member says of itself: [`MemberState`](super::MemberState).
     pub const MEMBER_STATE: &str = "member.state";
     /// Finishes what runs here, takes nothing new, leaves the cluster and ends: as SIGTERM. `{}` to `{}`, at once.

@@ -2,6 +2,7 @@
 
 pub(crate) mod backend;
 pub(crate) mod cluster_limits;
+pub(crate) mod budgets;
 pub(crate) mod jobs;
 pub(crate) mod operators;
 pub(crate) mod own_node;

@@ -22,6 +22,7 @@ use crate::{
     config::Config,
     engine::Engine,
     gateway::cluster_limits::ClusterLimits,
+    gateway::budgets,
     models::{Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, rollouts},
 };
 
@@ -102,6 +103,12 @@ impl RunningMember {
             here: Arc::clone(&self.service.engine),
         };
         self.background.spawn(Box::pin(engine.run()));
+    }
+
+    /// Keeps the upstreams' budgets on disk, and borrows from the other gateways.
+    pub(super) fn share_budgets(&mut self) {
+        let Some(own) = self.service.budgets.get().cloned() else { return };
+        self.background.spawn(budgets::run(own, Arc::clone(&self.cluster_state), self.mesh.clone()));
     }
 
     /// Tells people and programs how this member is: its problems, its address, and keep-alives to systemd.

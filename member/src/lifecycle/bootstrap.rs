@@ -117,6 +117,12 @@ pub(crate) async fn bootstrap(
     Ok(Bootstrap { identity: Arc::new(identity), origin, clock, authority, problem, seeds })
 }
 
+/// Whether this member created its cluster. One that joined and got a copy of the CA later did not.
+pub(crate) fn is_founder(config: &Config) -> bool {
+    config.data_dir().join(AUTHORITY_DIRECTORY).exists()
+        && !state_directory(config).join(JOINED_FILE).exists()
+}
+
 fn wanted_role(roles: Roles) -> Role {
     if roles.node { Role::Node } else { Role::Gateway }
 }

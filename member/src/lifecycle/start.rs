@@ -44,7 +44,7 @@ use crate::{
     config::Config,
     error::{FailureKind, MemberError, OrFail as _},
     gateway::{
-        jobs,
+        budgets, jobs,
         routing_policy::RoutingPolicy,
         setup::{BoundGateway, GatewayRpcParts, ShardParts, bind_gateway},
     },
@@ -156,6 +156,7 @@ fn assemble(
         running.share_models(catalog, pieces, Arc::clone(&sharing));
     }
     running.copy_jobs();
+    running.share_budgets();
     running.report(config, (problem, sharing), http, addresses.clone());
     let reloader = base.into_reloader(&running);
     running.take_orders(config, orders, reloader, reloads);
@@ -233,6 +234,7 @@ impl Base<'_> {
         };
         let gateway = roles.gateway.then(|| bind_gateway(config, roles, shard)).transpose()?;
         if let Some(gateway) = &gateway {
+            budgets::open(config, identity, service, &gateway.services);
             jobs::open(config, (identity.cluster(), identity.node()), &gateway.services);
         }
         let address = mesh_setup::announced_address(config, &mesh);

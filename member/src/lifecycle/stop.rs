@@ -18,6 +18,9 @@ const UNDER_WAY: Duration = Duration::from_millis(300);
 /// It is killed with the process.
 const SERVER_WITHIN: Duration = Duration::from_secs(3);
 
+/// For the last write of the budgets: one small file.
+const BUDGETS_WITHIN: Duration = Duration::from_secs(2);
+
 /// How a member ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shutdown {
@@ -109,6 +112,11 @@ async fn leave(mut running: RunningMember) {
     let closed = timeout(SERVER_WITHIN, running.service.engine.close()).await;
     if closed.is_err() {
         tracing::debug!("the job replication server did not stop in time");
+    }
+    if let Some(budgets) = running.service.budgets.get()
+        && timeout(BUDGETS_WITHIN, budgets.close()).await.is_err()
+    {
+        tracing::warn!("the budgets were not saved in time: what was written ahead counts as used");
     }
     running.background.abort_all();
     running.discovery.leave().await;

@@ -22,7 +22,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use lineside_certs::{Credentials, roles};
-use lineside_gateway::GatewayRpc;
+use lineside_gateway::{GatewayRpc, upstream::budget::Budgets};
 use lineside_mesh::{Incoming, Served, Service};
 use lineside_node::NodeService;
 use lineside_wire::{
@@ -35,6 +35,7 @@ use crate::{
     authority::ca_worker::CaHandle,
     cluster::{local_member::LocalMember, state::ClusterState},
     engine::LocalServer,
+    gateway::budgets,
     lifecycle::{cordon::OperatorRpc, pushed_settings::SettingsRpc},
     models::PieceServer,
 };
@@ -58,6 +59,8 @@ pub(crate) struct MemberService {
     pub(crate) pieces: Option<Arc<PieceServer>>,
     /// Keeps copies of jobs, where the settings say so.
     pub(crate) engine: Arc<LocalServer>,
+    /// Set where there is a gateway.
+    pub(crate) budgets: OnceLock<Arc<Budgets>>,
     /// Set once there is the listening mesh, over which the gateway calls nodes.
     pub(crate) gateway: OnceLock<GatewayRpc>,
     /// Set once discovery runs; the listening mesh exists a moment before.
@@ -103,6 +106,7 @@ impl Service for MemberService {
                     refuse(call, &Fault::new(FaultCode::ModelNotFound, text))
                 }
             },
+            method::BUDGET_BORROW => budgets::serve(self.budgets.get(), call),
             method::JOBS_ENGINE_CONNECT => self.engine.serve(call),
             name if name.starts_with(JOBS) => match self.gateway.get() {
                 Some(gateway) => self.by_gateway(gateway, call),
@@ -159,6 +163,7 @@ impl MemberService {
             settings,
             pieces,
             engine: Arc::default(),
+            budgets: OnceLock::new(),
             gateway,
             cluster_state,
             calls: TaskTracker::new(),

@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
+mod budgets;
 mod clocks;
 mod cluster_limits;
 mod commands;

@@ -1,0 +1,189 @@
+//! Writes the ledgers to disk, and carries the calls between gateways.
+
+use std::{
+    convert::Infallible,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use lineside_wire::NodeId;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+use super::{
+    BORROW_TIMEOUT, BorrowParams, BorrowResult, Budget, Budgets, Host, Member, Opened, Usage,
+    exchange::Call,
+    file::{self, Contents},
+    ledger::Now,
+    lock,
+};
+use crate::config::BudgetConfig;
+
+/// How often the member list, the date and the timers are looked at while a budget has a limit.
+const TICK: Duration = Duration::from_millis(200);
+
+/// Pause after a failed write, which keeps a full disk from being tried for every request.
+const SAVE_RETRY: Duration = Duration::from_secs(1);
+
+/// The cluster, as budgets need it.
+pub trait Peers: Sync {
+    /// The members, and whether the initial sync has ended.
+    fn members(&self) -> (Arc<[Member]>, bool);
+
+    /// Calls [`Budgets::lend`] on another member; `None` if the call fails.
+    fn borrow(
+        &self,
+        from: NodeId,
+        params: &BorrowParams,
+    ) -> impl Future<Output = Option<BorrowResult>> + Send;
+}
+
+impl Budgets {
+    /// Reads the ledgers in `directory`. Blocks, and belongs before the first request. Only the first call counts.
+    pub fn open(&self, directory: &Path, host: Host, clock: impl Fn() -> SystemTime + Send + Sync + 'static) {
+        let path = directory.join(file::NAME);
+        let today = Now::new(clock(), Instant::now().into_std()).day;
+        let Contents { lost, upstreams: mut records } = file::load(&path, today);
+        let mut budgets = lock(&self.by_upstream);
+        if self.shared.opened.set(Opened { path, host, lost, clock: Box::new(clock) }).is_err() {
+            return;
+        }
+        for (name, budget) in budgets.iter() {
+            let mut exchange = lock(&budget.exchange);
+            let config = exchange.ledger.config().clone();
+            *exchange = self.shared.exchange(records.remove(name));
+            exchange.ledger.configure(config);
+        }
+        for (name, record) in records {
+            budgets.insert(name, Arc::new(Budget::new(Arc::clone(&self.shared), Some(record))));
+        }
+    }
+
+    /// Writes ahead and borrows, until it is dropped.
+    pub async fn run(self: &Arc<Self>, peers: &impl Peers) -> Infallible {
+        tokio::select! {
+            never = self.keep_saved() => never,
+            never = self.keep_supplied(peers) => never,
+        }
+    }
+
+    /// Serves another gateway's call, once the transfer is on the disk.
+    ///
+    /// # Errors
+    /// The ledgers have not been read yet, or cannot be written.
+    pub async fn lend(&self, params: &BorrowParams) -> Result<BorrowResult, String> {
+        let opened = self.shared.opened.get().ok_or("this gateway is starting")?;
+        let Some(budget) = lock(&self.by_upstream).get(&params.upstream).cloned() else {
+            return Ok(BorrowResult { lost: opened.lost == Some(params.day), ..BorrowResult::default() });
+        };
+        let (result, revision) = budget.update(|exchange, now| exchange.lend(params, now.instant));
+        budget.saved(revision).await.map(|()| result)
+    }
+
+    /// Writes the exact use, so that a clean stop loses nothing.
+    pub async fn close(self: &Arc<Self>) {
+        for (_, budget) in self.all() {
+            lock(&budget.exchange).ledger.close();
+        }
+        self.save().await;
+    }
+
+    async fn keep_saved(self: &Arc<Self>) -> Infallible {
+        loop {
+            if self.save().await {
+                self.shared.save_due.notified().await;
+            } else {
+                sleep(SAVE_RETRY).await;
+            }
+        }
+    }
+
+    /// Writes the file if a ledger needs it. False if that fails.
+    async fn save(self: &Arc<Self>) -> bool {
+        let Some(opened) = self.shared.opened.get() else { return true };
+        let is_due = self.all().iter().any(|(_, budget)| lock(&budget.exchange).ledger.needs_save());
+        if !is_due && lock(&self.shared.disk_error).is_none() {
+            return true;
+        }
+        let budgets = Arc::clone(self);
+        let error = self.worker.run(move || budgets.write()).await.err().map(|error| {
+            format!("cannot write the budgets ({error}), so none can be used: free space or check the disk")
+        });
+        let before = std::mem::replace(&mut *lock(&self.shared.disk_error), error.clone());
+        if let (None, Some(error)) = (before, &error) {
+            tracing::error!(file = %opened.path.display(), error, "budgets cannot be saved");
+        }
+        self.shared.progress.notify_waiters();
+        error.is_none()
+    }
+
+    /// Runs on the file worker, which keeps snapshots in order even when a write outlasts its timeout.
+    fn write(&self) -> Result<(), String> {
+        let Some(opened) = self.shared.opened.get() else { return Ok(()) };
+        let mut contents = Contents { lost: opened.lost, ..Contents::default() };
+        let mut snapshots = Vec::new();
+        for (name, budget) in self.all() {
+            let Some(snapshot) = lock(&budget.exchange).ledger.snapshot() else { continue };
+            contents.upstreams.insert(name, snapshot.record.clone());
+            snapshots.push((budget, snapshot));
+        }
+        file::store(&opened.path, &contents).map_err(|error| error.to_string())?;
+        for (budget, snapshot) in snapshots {
+            lock(&budget.exchange).ledger.mark_saved(&snapshot);
+        }
+        Ok(())
+    }
+
+    async fn keep_supplied(&self, peers: &impl Peers) -> Infallible {
+        let mut calls = FuturesUnordered::new();
+        let mut tick = interval(TICK);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let (is_limited, due) = self.poll(peers);
+            calls.extend(due.into_iter().map(|call| async move {
+                let result = timeout(BORROW_TIMEOUT, peers.borrow(call.to, &call.params)).await;
+                (call, result.ok().flatten())
+            }));
+            tokio::select! {
+                Some((call, result)) = calls.next() => {
+                    if let Some(budget) = lock(&self.by_upstream).get(&call.params.upstream) {
+                        budget.update(|exchange, _| exchange.finish(&call, result));
+                    }
+                }
+                () = self.shared.calls_due.notified() => {}
+                _ = tick.tick(), if is_limited => {}
+            }
+        }
+    }
+
+    /// Returns whether any budget has a limit, and the calls that are due.
+    fn poll(&self, peers: &impl Peers) -> (bool, Vec<Call>) {
+        let (members, is_complete) = peers.members();
+        let (mut is_limited, mut calls) = (false, Vec::new());
+        for (name, budget) in lock(&self.by_upstream).iter() {
+            budget.at_present(|exchange, now| {
+                // No upstream has it any more. Its counts stay, in case the name returns.
+                if Arc::strong_count(budget) == 1 {
+                    exchange.ledger.configure(BudgetConfig::default());
+                    exchange.advance(now);
+                }
+                is_limited |= Usage::is_limited(exchange.ledger.config());
+                exchange.set_members(Arc::clone(&members), is_complete);
+                for mut call in exchange.poll(now.instant) {
+                    call.params.upstream.clone_from(name);
+                    calls.push(call);
+                }
+                if exchange.ledger.needs_save() {
+                    self.shared.save_due.notify_one();
+                }
+            });
+        }
+        self.shared.progress.notify_waiters();
+        (is_limited, calls)
+    }
+
+    fn all(&self) -> Vec<(String, Arc<Budget>)> {
+        lock(&self.by_upstream).iter().map(|(name, budget)| (name.clone(), Arc::clone(budget))).collect()
+    }
+}
