@@ -10,6 +10,9 @@ use tokio::time::Instant;
 /// Counts the gateways that have forwarded a request.
 pub const HOPS: HeaderName = HeaderName::from_static("x-lineside-hops");
 
+/// Longest description or list of models. It has room for the 21,000 labels of the largest common classifiers.
+const CONTROL_BODY_BYTES_MAX: usize = 4 << 20;
+
 /// The circumstances of one call.
 #[derive(Clone, Copy)]
 pub struct Forwarding<'a> {
@@ -24,6 +27,14 @@ pub struct Forwarding<'a> {
     pub body_bytes_max: usize,
     /// Takes this many further bytes of the response from the gateway's memory budget.
     pub reserve: &'a (dyn Fn(usize) -> Result<(), Fault> + Sync),
+}
+
+impl<'a> Forwarding<'a> {
+    /// For a call of the gateway's own, which runs no model.
+    pub(crate) fn control(model: &'a str, deadline: Instant) -> Self {
+        let body_bytes_max = CONTROL_BODY_BYTES_MAX;
+        Self { model, deadline, hops: 1, traceparent: None, body_bytes_max, reserve: &|_| Ok(()) }
+    }
 }
 
 /// An upstream's response, in the form in which a node would have sent it.

@@ -16,6 +16,9 @@ mod call;
 pub mod config;
 pub mod conform;
 mod error;
+mod exchange;
+#[cfg(test)]
+mod mock;
 mod openai;
 pub mod unsure;
 mod upstream;
