@@ -138,6 +138,8 @@ pub(super) async fn show(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, R
     let models = ctx.gateway.models();
     let model = models::find(&models, name, version)?;
     let context = model.engine.as_ref().and_then(|engine| engine.text).map(|text| text.context);
+    // Most upstreams do not report it.
+    let context = context.filter(|tokens| *tokens > 0);
     let context = context.map(|tokens| ("onnx.context_length", ModelFact::Number(tokens)));
     let show = Show {
         modified_at: modified_at(),

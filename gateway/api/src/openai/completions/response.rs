@@ -185,10 +185,12 @@ struct PromptDetails {
 
 impl TextUsage {
     fn add(&mut self, end: &GeneratedEnd) {
-        self.prompt_tokens += end.prompt_tokens;
-        self.completion_tokens += end.completion_tokens;
-        self.total_tokens += end.prompt_tokens + end.completion_tokens;
-        self.prompt_tokens_details.cached_tokens += end.cached_tokens;
+        // An upstream can report any number.
+        self.prompt_tokens = self.prompt_tokens.saturating_add(end.prompt_tokens);
+        self.completion_tokens = self.completion_tokens.saturating_add(end.completion_tokens);
+        self.total_tokens = self.prompt_tokens.saturating_add(self.completion_tokens);
+        let cached = &mut self.prompt_tokens_details.cached_tokens;
+        *cached = cached.saturating_add(end.cached_tokens);
     }
 }
 
