@@ -25,5 +25,5 @@ mod upstream;
 
 pub use call::{Forwarding, HOPS, UpstreamReply};
 pub use error::{UpstreamError, UpstreamFailure};
-pub use openai::UpstreamStream;
+pub use openai::{UpstreamStream, fuzzing, is_context_fault};
 pub use upstream::{Upstream, UpstreamStatus};

@@ -1,28 +1,27 @@
-//! OpenAI's protocol.
+//! OpenAI's protocol, as a client. Another Lineside is asked for generations and embeddings in the same way.
+//!
+//! ```text
+//! params + prompt ─► request ─► HTTP ─► events ─► completion ─► stream: items as a node sends them
+//! ```
 
-use std::{sync::Arc, time::Duration};
+mod completion;
+mod embeddings;
+mod errors;
+mod events;
+pub mod fuzzing;
+mod logprobs;
+mod models;
+mod request;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod tool_calls;
 
-use bytes::Bytes;
-use lineside_wire::{Fault, GenerateParams, GeneratedItem};
+pub(crate) use embeddings::embed;
+pub(crate) use errors::is_context_error;
+pub use errors::is_context_fault;
+pub(crate) use models::describe;
+pub use stream::UpstreamStream;
+pub(crate) use stream::generate;
 
-use crate::{Forwarding, Upstream, UpstreamError};
-
-/// A generation at an upstream, whose first token has come. Dropping it cancels it.
-pub struct UpstreamStream {}
-
-impl UpstreamStream {
-    /// The next item; `None` after the one that has `end`.
-    pub async fn next(&mut self) -> Result<Option<GeneratedItem>, Fault> {
-        unimplemented!()
-    }
-}
-
-pub(crate) async fn generate(
-    _upstream: &Arc<Upstream>,
-    _params: &GenerateParams,
-    _prompt: &Bytes,
-    _patience: Duration,
-    _forwarding: Forwarding<'_>,
-) -> Result<UpstreamStream, UpstreamError> {
-    unimplemented!()
-}
+const JSON: &str = "application/json";

@@ -313,6 +313,9 @@ async fn requests_that_make_no_sense_are_refused_in_words() {
         };
         assert_eq!(fault.code, FaultCode::InvalidParams);
         assert!(fault.message.contains(words), "{fault}");
+        // Gateways route on the wording of these faults, also those of other releases.
+        let is_context = ["shorten it", "has more than 1000 tokens", "has room for 999"].contains(&words);
+        assert_eq!(lineside_gateway_upstream::is_context_fault(&fault), is_context, "{fault}");
     }
     // To the last place of the context, and not further.
     let last = line.send(request(&format!(">{}", "x".repeat(CONTEXT - 11)))).unwrap();

@@ -12,6 +12,7 @@ mod wire;
 
 pub use certs::{enrolment, identity, token};
 pub use gateway::{jsonrpc, oip};
+pub use lineside_gateway_upstream::fuzzing::openai;
 pub use mesh::serve;
 pub use node::{gguf, model, table};
 pub use wire::{frame, message};
