@@ -7,7 +7,7 @@ use http::{HeaderMap, StatusCode};
 use lineside_certs::system_roots;
 use reqwest::{Client, NoProxy, Proxy, Response, Url};
 
-use crate::{builder, describe};
+use crate::{builder, describe, tls};
 
 /// Longest silence of a server. A mirror may fetch a file before it responds; a download as a whole has no timeout.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -54,7 +54,7 @@ impl DownloadClient {
     /// # Errors
     /// The CA file cannot be read.
     pub fn new(proxies: Proxies) -> Result<Self, String> {
-        let builder = builder(system_roots().as_deref())?.read_timeout(READ_TIMEOUT);
+        let builder = builder(tls(system_roots().as_deref())?).read_timeout(READ_TIMEOUT);
         let builder = proxies.0.into_iter().fold(builder, |builder, proxy| builder.proxy(proxy));
         builder.build().map(Self).map_err(describe)
     }

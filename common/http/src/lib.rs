@@ -1,4 +1,4 @@
-//! The one outbound HTTP client, for webhooks, traces and downloads: reqwest with this product's TLS.
+//! The one outbound HTTP client, for webhooks, traces, downloads and upstreams: reqwest with this product's TLS.
 //!
 //! It reuses connections and tries every address of a name. It follows no redirect, and ignores `HTTP_PROXY` and its
 //! kin: no data leaves the cluster unless the settings name the destination. Only a [`DownloadClient`], which serves a
@@ -7,6 +7,7 @@
 //! **Invariant:** no other crate names `reqwest`.
 
 mod download;
+mod service;
 
 use std::{
     error::Error,
@@ -23,6 +24,7 @@ pub use reqwest::{RequestBuilder, Url};
 use rustls::{ClientConfig, RootCertStore};
 
 pub use download::{DownloadClient, DownloadResponse, Proxies};
+pub use service::{RequestBody, SendError, ServiceClient, ServiceResponse};
 
 /// Longest wait for a connection. It is divided among the addresses of a name, so a dead one does not take all of it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
@@ -106,7 +108,7 @@ fn ca_file(named: Option<&Path>) -> Result<(PathBuf, SystemTime), String> {
 }
 
 fn build(PoolKey { ca, proxy }: &PoolKey) -> Result<Client, String> {
-    let builder = builder(ca.as_ref().map(|(file, _)| file.as_path()))?;
+    let builder = builder(tls(ca.as_ref().map(|(file, _)| file.as_path()))?);
     let builder = match proxy {
         Some(proxy) => builder.proxy(Proxy::all(proxy).map_err(describe)?),
         None => builder,
@@ -114,9 +116,9 @@ fn build(PoolKey { ca, proxy }: &PoolKey) -> Result<Client, String> {
     builder.build().map_err(describe)
 }
 
-/// What all clients share. Without a CA file, no server is trusted.
-fn builder(ca_file: Option<&Path>) -> Result<ClientBuilder, String> {
-    let tls = match ca_file {
+/// Without a CA file, no server is trusted.
+fn tls(ca_file: Option<&Path>) -> Result<ClientConfig, String> {
+    Ok(match ca_file {
         Some(file) => Arc::unwrap_or_clone(
             outside_client_config(file).map_err(|error| format!("{}: {error}", file.display()))?,
         ),
@@ -125,14 +127,18 @@ fn builder(ca_file: Option<&Path>) -> Result<ClientBuilder, String> {
             .map_err(|error| error.to_string())?
             .with_root_certificates(RootCertStore::empty())
             .with_no_client_auth(),
-    };
-    Ok(Client::builder()
+    })
+}
+
+/// What all clients share.
+fn builder(tls: ClientConfig) -> ClientBuilder {
+    Client::builder()
         .tls_backend_preconfigured(tls)
         .user_agent(concat!("lineside/", env!("CARGO_PKG_VERSION")))
         .redirect(Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)
         .pool_idle_timeout(IDLE_TIMEOUT)
-        .no_proxy())
+        .no_proxy()
 }
 
 fn describe(error: reqwest::Error) -> String {
