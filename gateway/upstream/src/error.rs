@@ -1,6 +1,10 @@
 //! Why an upstream gave no response.
 
-use lineside_wire::Fault;
+use std::time::Duration;
+
+use lineside_wire::{Fault, FaultCode};
+
+use crate::breaker::Health;
 
 /// A failed call to an upstream.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -34,4 +38,86 @@ pub enum UpstreamFailure {
     Timeout,
     /// The connection broke, the upstream failed, or its response is malformed. The request may have run.
     Failed,
+}
+
+impl UpstreamFailure {
+    pub const ALL: [Self; 10] = [
+        Self::Unsupported,
+        Self::Unavailable,
+        Self::Full,
+        Self::OverBudget,
+        Self::Unauthorized,
+        Self::Missing,
+        Self::Context,
+        Self::Rejected,
+        Self::Timeout,
+        Self::Failed,
+    ];
+
+    /// Its name in metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Unsupported => "unsupported",
+            Self::Unavailable => "unavailable",
+            Self::Full => "full",
+            Self::OverBudget => "over_budget",
+            Self::Unauthorized => "unauthorized",
+            Self::Missing => "missing",
+            Self::Context => "context",
+            Self::Rejected => "rejected",
+            Self::Timeout => "timeout",
+            Self::Failed => "failed",
+        }
+    }
+
+    const fn code(self) -> FaultCode {
+        match self {
+            Self::Unsupported | Self::Context | Self::Rejected => FaultCode::InvalidParams,
+            // The caller's own key is fine, and the request will work once an operator has replaced the upstream's.
+            Self::Unavailable | Self::Unauthorized => FaultCode::Unreachable,
+            Self::Full => FaultCode::Busy,
+            Self::OverBudget => FaultCode::RateLimited,
+            Self::Missing => FaultCode::ModelNotFound,
+            Self::Timeout => FaultCode::DeadlineExceededRunning,
+            Self::Failed => FaultCode::Lost,
+        }
+    }
+}
+
+/// A failure within this crate, with what it says about the URL.
+#[derive(Clone, Debug)]
+pub(crate) struct CallFailure {
+    pub kind: UpstreamFailure,
+    /// Continues "upstream NAME ".
+    pub text: String,
+    pub code: FaultCode,
+    pub health: Health,
+    pub retry_after: Option<Duration>,
+}
+
+impl CallFailure {
+    pub(crate) fn new(kind: UpstreamFailure, health: Health, text: impl Into<String>) -> Self {
+        Self { kind, text: text.into(), code: kind.code(), health, retry_after: None }
+    }
+
+    /// A request that this gateway does not send.
+    pub(crate) fn local(kind: UpstreamFailure, text: impl Into<String>) -> Self {
+        Self::new(kind, Health::Unknown, text)
+    }
+
+    pub(crate) fn missing(model: &str) -> Self {
+        let text =
+            format!("does not have the model {model:?}: check the route's target, and the upstream's `urls`");
+        Self::new(UpstreamFailure::Missing, Health::Healthy, text)
+    }
+
+    pub(crate) fn retry_in(self, wait: Duration) -> Self {
+        Self { retry_after: Some(wait), ..self }
+    }
+
+    pub(crate) fn into_error(self, upstream: &str) -> UpstreamError {
+        let retry_after_ms = self.retry_after.map(|wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
+        let fault = Fault::new(self.code, format!("upstream {upstream} {}", self.text));
+        UpstreamError { failure: self.kind, fault: Fault { retry_after_ms, ..fault } }
+    }
 }

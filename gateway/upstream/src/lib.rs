@@ -1,7 +1,7 @@
 //! Upstreams: servers outside the cluster that answer what the edge cannot.
 //!
 //! ```text
-//! call ─► protocol encodes ─► circuit breaker ─► concurrency limit ─► budget ─► least connections ─► HTTP ─► protocol decodes
+//! call ─► protocol encodes ─► circuit breaker ─► concurrency limit ─► least connections ─► budget ─► HTTP ─► protocol decodes
 //! ```
 //!
 //! Whether a request may leave, and for which reason, is decided above this crate, by the routes in the gateway's core.
@@ -11,19 +11,29 @@
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 
+mod admission;
+mod breaker;
 pub mod budget;
 mod call;
+mod classify;
 pub mod config;
 pub mod conform;
+mod credentials;
 mod error;
 mod exchange;
+mod lineside;
 #[cfg(test)]
 mod mock;
+mod oip;
 mod openai;
+mod probe;
+mod send;
 pub mod unsure;
 mod upstream;
 
 pub use call::{Forwarding, HOPS, UpstreamReply};
 pub use error::{UpstreamError, UpstreamFailure};
+#[doc(hidden)]
+pub use oip::fuzz_response;
 pub use openai::{UpstreamStream, fuzzing, is_context_fault};
 pub use upstream::{Upstream, UpstreamStatus};

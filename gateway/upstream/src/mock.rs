@@ -28,8 +28,8 @@ pub(crate) struct Mock {
 }
 
 #[derive(Default)]
-struct MockState {
-    responses: VecDeque<MockResponse>,
+pub(crate) struct MockState {
+    pub responses: VecDeque<MockResponse>,
     requests: Vec<MockRequest>,
     connections: usize,
     open_connections: usize,
@@ -117,7 +117,12 @@ impl Mock {
 
     /// The settings of an upstream `hq` at this server.
     pub(crate) fn config(&self, protocol: Protocol) -> UpstreamConfig {
-        UpstreamConfig { name: "hq".into(), urls: vec![self.url.clone()], protocol, ..UpstreamConfig::default() }
+        UpstreamConfig {
+            name: "hq".into(),
+            urls: vec![self.url.clone()],
+            protocol,
+            ..UpstreamConfig::default()
+        }
     }
 
     /// An upstream `hq` at this server, without a budget.
@@ -153,14 +158,21 @@ pub(crate) async fn eventually(condition: impl Fn() -> bool) {
     }
 }
 
-async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin, state: &Mutex<MockState>) -> Option<()> {
+pub(crate) async fn serve(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    state: &Mutex<MockState>,
+) -> Option<()> {
     let mut stream = BufReader::new(stream);
     loop {
         let request = read_request(&mut stream).await?;
         let response = {
             let mut state = state.lock().unwrap();
             state.requests.push(request);
-            if state.responses.len() > 1 { state.responses.pop_front() } else { state.responses.front().cloned() }
+            if state.responses.len() > 1 {
+                state.responses.pop_front()
+            } else {
+                state.responses.front().cloned()
+            }
         }?;
         stream.write_all(&response.bytes).await.ok()?;
         match response.then {

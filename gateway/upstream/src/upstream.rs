@@ -1,19 +1,42 @@
 //! One upstream.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    fmt::Display,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU32},
+    time::Duration,
+};
 
 use bytes::Bytes;
-use lineside_wire::{GenerateParams, InferParams, ModelInfo, PayloadBuilder};
-use tokio::time::Instant;
+use lineside_wire::{GenerateParams, InferParams, ModelInfo, PayloadBuilder, Task};
+use tokio::{sync::Notify, time::Instant};
 
 use crate::{
-    Forwarding, UpstreamError, UpstreamReply, UpstreamStream, budget::Budget, config::UpstreamConfig,
+    Forwarding, UpstreamError, UpstreamFailure, UpstreamReply, UpstreamStream,
+    admission::Admission,
+    budget::{Budget, Usage},
+    config::{Protocol, UpstreamConfig},
+    credentials::CredentialCache,
+    error::CallFailure,
+    lineside, oip, openai,
 };
+
+/// The default of Lineside's `gateway.deadline_max`, above which it rejects a request's timeout.
+const LINESIDE_TIMEOUT_MS_MAX: u32 = 60_000;
+
+/// The moving average of the latency gives a new call one part in so many, as TCP does for round trips.
+const LATENCY_SMOOTHING: u32 = 8;
 
 /// A server outside the cluster, with its connections, limits and counters.
 pub struct Upstream {
     config: UpstreamConfig,
     budget: Arc<Budget>,
+    admission: Mutex<Admission>,
+    counters: Mutex<Counters>,
+    pub(crate) credentials: Arc<CredentialCache>,
+    /// For each URL, wakes the task that probes it.
+    pub(crate) probers: Vec<Notify>,
+    /// The longest timeout that a Lineside upstream is known to take.
+    pub(crate) timeout_ms_max: AtomicU32,
 }
 
 /// An upstream as one gateway sees it now.
@@ -28,7 +51,7 @@ pub struct UpstreamStatus {
     pub in_flight: u32,
     /// Moving average of successful calls; for a generation, until its first token.
     pub latency: Option<Duration>,
-    /// Calls since the start, by outcome: `ok`, or the name of a failure.
+    /// Calls since the start, by outcome: `ok`, `cancelled`, or the name of a failure.
     pub outcomes: Vec<(&'static str, u64)>,
     /// Bytes of request bodies since the start.
     pub sent_bytes: u64,
@@ -38,7 +61,15 @@ pub struct UpstreamStatus {
 impl Upstream {
     /// Opens no connection, and needs no runtime.
     pub fn new(config: UpstreamConfig, budget: Arc<Budget>) -> Arc<Self> {
-        Arc::new(Self { config, budget })
+        Arc::new(Self {
+            admission: Mutex::new(Admission::new(config.urls.len(), config.concurrency_max)),
+            counters: Mutex::default(),
+            credentials: CredentialCache::new(config.clone()),
+            probers: config.urls.iter().map(|_| Notify::new()).collect(),
+            timeout_ms_max: LINESIDE_TIMEOUT_MS_MAX.into(),
+            config,
+            budget,
+        })
     }
 
     pub const fn config(&self) -> &UpstreamConfig {
@@ -50,22 +81,57 @@ impl Upstream {
     }
 
     pub fn status(&self) -> UpstreamStatus {
-        UpstreamStatus::default()
+        let unusable = self.credentials.cached().and_then(Result::err).map(|failure| failure.text);
+        let counters = *self.counters();
+        let failures = UpstreamFailure::ALL.map(|kind| (kind.name(), counters.failures[kind as usize]));
+        let admission = self.admission();
+        let problem = unusable.or_else(|| admission.problem(Instant::now()));
+        UpstreamStatus {
+            urls_available: admission.urls_available(),
+            has_responded: counters.has_responded,
+            problem: problem.map(|problem| format!("upstream {} {problem}", self.config.name)),
+            in_flight: admission.in_flight(),
+            latency: counters.latency,
+            outcomes: [("ok", counters.ok), ("cancelled", counters.cancelled)]
+                .into_iter()
+                .chain(failures)
+                .collect(),
+            sent_bytes: counters.sent_bytes,
+            tokens: counters.tokens,
+        }
     }
 
     /// How many more calls it would take now; 0 while it is unavailable or its budget is spent.
     pub fn capacity(&self) -> usize {
-        0
+        if self.budget.is_spent() || matches!(self.credentials.cached(), Some(Err(_))) {
+            return 0;
+        }
+        let admission = self.admission();
+        let free = self.config.concurrency_max.saturating_sub(admission.in_flight());
+        if admission.urls_available() == 0 { 0 } else { free as usize }
     }
 
     /// Runs tensors or a task. `params.model` is ignored; `params.version` is passed on where the protocol has versions.
     pub async fn infer(
         self: &Arc<Self>,
-        _params: &InferParams,
-        _payload: &PayloadBuilder,
-        _forwarding: Forwarding<'_>,
+        params: &InferParams,
+        payload: &PayloadBuilder,
+        forwarding: Forwarding<'_>,
     ) -> Result<UpstreamReply, UpstreamError> {
-        unimplemented!()
+        use Protocol::{Lineside, Oip, OpenAi};
+
+        match (params.task, self.config.protocol) {
+            (None, Lineside | Oip) => oip::infer(self, params, payload, forwarding).await,
+            (Some(Task::Predict), Lineside) => lineside::predict(self, params, payload, forwarding).await,
+            (Some(Task::Embed), Lineside | OpenAi) => openai::embed(self, params, payload, forwarding).await,
+            (None, OpenAi) => Err(self.unsupported("tensors need the protocol `oip` or `lineside`")),
+            (Some(Task::Predict), Oip | OpenAi) => {
+                Err(self.unsupported("predictions need the protocol `lineside`"))
+            }
+            (Some(Task::Embed), Oip) => {
+                Err(self.unsupported("embeddings need the protocol `openai` or `lineside`"))
+            }
+        }
     }
 
     /// Starts a generation, and waits for its first token. `prompt` is the document that nodes read; `patience` is the
@@ -77,22 +143,84 @@ impl Upstream {
         patience: Duration,
         forwarding: Forwarding<'_>,
     ) -> Result<UpstreamStream, UpstreamError> {
-        crate::openai::generate(self, params, prompt, patience, forwarding).await
+        if self.config.protocol == Protocol::Oip {
+            return Err(self.unsupported("text generation needs the protocol `openai` or `lineside`"));
+        }
+        openai::generate(self, params, prompt, patience, forwarding).await
     }
 
     /// Asks what the upstream says of a model, in the version that serves. It is not charged to the budget.
     /// `ModelInfo::name` is a placeholder where `model` is no valid name.
     pub async fn describe(
         self: &Arc<Self>,
-        _model: &str,
-        _deadline: Instant,
+        model: &str,
+        deadline: Instant,
     ) -> Result<ModelInfo, UpstreamError> {
-        unimplemented!()
+        match self.config.protocol {
+            Protocol::Lineside => lineside::describe(self, model, deadline).await,
+            Protocol::Oip => oip::describe(self, model, deadline).await,
+            Protocol::OpenAi => openai::describe(self, model, deadline).await,
+        }
     }
 
-    /// Probes the URLs whose circuit breaker is open, so that no request has to. It never returns, and sends nothing while
-    /// all are closed.
-    pub async fn maintain(self: Arc<Self>) {
-        std::future::pending().await
+    /// The counted error for a request that the protocol cannot carry.
+    pub(crate) fn unsupported(&self, problem: impl Display) -> UpstreamError {
+        let text = format!("cannot take this request: {problem}");
+        self.error(CallFailure::local(UpstreamFailure::Unsupported, text), true)
+    }
+
+    /// The error for a model that the upstream does not have.
+    pub(crate) fn missing(&self, model: &str) -> UpstreamError {
+        self.error(CallFailure::missing(model), false)
+    }
+
+    pub(crate) fn error(&self, failure: CallFailure, is_counted: bool) -> UpstreamError {
+        self.counters().failures[failure.kind as usize] += u64::from(is_counted);
+        failure.into_error(&self.config.name)
+    }
+
+    /// The earlier of `deadline` and the end of the upstream's `timeout`.
+    pub(crate) fn limit(&self, deadline: Instant, now: Instant) -> Instant {
+        self.config
+            .timeout
+            .and_then(|timeout| now.checked_add(timeout))
+            .map_or(deadline, |end| end.min(deadline))
+    }
+
+    pub(crate) fn admission(&self) -> MutexGuard<'_, Admission> {
+        self.admission.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn counters(&self) -> MutexGuard<'_, Counters> {
+        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+/// What has happened since the start.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Counters {
+    pub has_responded: bool,
+    pub cancelled: u64,
+    ok: u64,
+    failures: [u64; UpstreamFailure::ALL.len()],
+    latency: Option<Duration>,
+    sent_bytes: u64,
+    tokens: u64,
+}
+
+impl Counters {
+    pub(crate) fn succeeded(&mut self, latency: Duration) {
+        self.ok += 1;
+        let average = self.latency.unwrap_or(latency);
+        self.latency = Some((average * (LATENCY_SMOOTHING - 1) + latency) / LATENCY_SMOOTHING);
+    }
+
+    pub(crate) const fn add_usage(&mut self, used: Usage) {
+        self.sent_bytes += used.bytes;
+        // The upstream reports this number.
+        self.tokens = self.tokens.saturating_add(used.tokens);
+    }
+}
+
+#[cfg(test)]
+mod tests;
