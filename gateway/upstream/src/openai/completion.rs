@@ -189,7 +189,7 @@ impl CompletionDecoder {
     fn event(&mut self, event: Event) -> Result<(), ResponseError> {
         let data = match event {
             Event::Data(data) => data,
-            Event::Error(data) => return Err(ResponseError::reported(&data)),
+            Event::Error(data) => return Err(self.reported(&data)),
         };
         if data.trim_ascii() == b"[DONE]" {
             self.progress = Progress::Done;
@@ -202,7 +202,7 @@ impl CompletionDecoder {
             |error| ResponseError::failed(format!("it sent an incomplete or malformed event: {error}"));
         let chunk: Chunk<'_> = serde_json::from_slice(&data).map_err(malformed)?;
         if chunk.error.is_some() || chunk.object.as_deref() == Some("error") {
-            return Err(ResponseError::reported(&data));
+            return Err(self.reported(&data));
         }
         match chunk.choices.as_deref().filter(|_| self.reason.is_none()) {
             None | Some([]) => {}
@@ -214,6 +214,12 @@ impl CompletionDecoder {
             self.usage = chunk.usage.filter(|usage| usage.total().is_some()).or(self.usage);
         }
         Ok(())
+    }
+
+    /// An error after a token is a failure whatever it says: the prompt was accepted, and its tokens count.
+    fn reported(&self, event: &[u8]) -> ResponseError {
+        let error = ResponseError::reported(event);
+        if self.tokens == 0 { error } else { ResponseError::failed(error.problem) }
     }
 
     fn choice(&mut self, choice: Choice<'_>) -> Result<(), ResponseError> {

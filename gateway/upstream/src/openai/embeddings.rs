@@ -56,16 +56,14 @@ pub(crate) async fn embed(
         .map_err(|problem| upstream.unsupported(problem))?;
     let mut exchange = upstream.send(call, forwarding).await?;
     let body = exchange.body(forwarding).await?;
-    let (tensors, tokens) =
-        decode(&body, expected).map_err(|error| exchange.fail_as(error.failure, error.problem))?;
+    let (tensors, tokens) = decode(&body, expected).map_err(|error| error.end(&mut exchange, None))?;
     drop(body);
-    let took = exchange.succeed(tokens);
 
     let named = params.outputs.iter().filter_map(|name| tensors.iter().find(|tensor| tensor.name == *name));
     let wanted = if params.outputs.is_empty() { tensors.to_vec() } else { named.cloned().collect() };
     let (outputs, pieces) = join_tensors(&wanted);
-    (forwarding.reserve)(pieces.length())
-        .map_err(|fault| UpstreamError { failure: UpstreamFailure::Failed, fault })?;
+    exchange.reserve(pieces.length(), forwarding)?;
+    let took = exchange.succeed(tokens);
     let mut buffer = AlignedBuffer::with_length(pieces.length());
     for piece in pieces.into_chunks() {
         buffer.fill(&piece);

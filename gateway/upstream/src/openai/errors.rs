@@ -1,8 +1,8 @@
-//! Errors within a 2xx response, and recognising a prompt that is longer than the context. Pure.
+//! Errors within a 2xx response, and recognising a prompt that is longer than the context.
 
-use lineside_wire::{Fault, FaultCode};
+use lineside_wire::{Executed, Fault, FaultCode};
 
-use crate::UpstreamFailure;
+use crate::{UpstreamError, UpstreamFailure, exchange::Exchange};
 
 /// How servers say that a prompt, or a prompt with `max_tokens`, does not fit.
 const CONTEXT_PHRASES: [&str; 8] = [
@@ -36,6 +36,18 @@ pub(super) struct ResponseError {
 impl ResponseError {
     pub(super) fn failed(problem: impl Into<String>) -> Self {
         Self { failure: UpstreamFailure::Failed, problem: problem.into() }
+    }
+
+    /// Ends the exchange with this error. `tokens` is the usage that the server reported.
+    pub(super) fn end(self, exchange: &mut Exchange, tokens: Option<u64>) -> UpstreamError {
+        if self.failure != UpstreamFailure::Rejected {
+            return exchange.fail_as(self.failure, self.problem);
+        }
+        // The model has run, so its tokens count. Those of a rejection by status do not.
+        exchange.succeed(tokens);
+        let mut error = exchange.fail_as(self.failure, self.problem);
+        error.fault.executed = Executed::Yes;
+        error
     }
 
     /// An error that the server sent in place of an event.

@@ -107,9 +107,8 @@ impl UpstreamStream {
         // Only a token moves it: keep-alives do not.
         let deadline = *self.deadline.get_or_insert_with(|| Instant::now() + self.patience);
         loop {
-            if let Some(item) =
-                self.decoder.pop().map_err(|error| exchange.fail_as(error.failure, error.problem))?
-            {
+            let item = self.decoder.pop().map_err(|error| error.end(exchange, self.decoder.used_tokens()))?;
+            if let Some(item) = item {
                 if item.end.is_some() {
                     exchange.succeed(self.decoder.used_tokens());
                 }

@@ -176,6 +176,7 @@ fn bad_completions_are_errors_that_say_why() {
         ("data: {\"object\":\"error\",\"message\":\"no GPU\"}\n\n".to_owned(), Failed, ": no GPU"),
         ("error: {\"message\":\"no slot\"}\n\n".to_owned(), Failed, ": no slot"),
         (format!("data: {context}\n\n"), Context, "701 tokens"),
+        (format!("{}data: {context}\n\n", token("a")), Failed, "701 tokens"),
         (context.clone(), Context, "701 tokens"),
         ("data: {\"choices\":[{},{}]}\n\n".to_owned(), Failed, "several choices"),
         (token(&"a".repeat(900_000)).repeat(38), Failed, "set max_tokens"),

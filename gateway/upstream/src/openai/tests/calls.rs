@@ -106,6 +106,23 @@ async fn finish_reason_ends_the_stream_whatever_follows() {
 }
 
 #[tokio::test]
+async fn reported_usage_or_the_whole_reservation_is_charged() {
+    let prompt = Bytes::from_static(br#"{"messages":[{"role":"user","content":"Hi"}]}"#);
+    for (body, tokens) in [
+        (seed("llama-chat"), 35..36),
+        ((token("a") + &finish("stop")).into(), 1024..2048),
+        ((token("a") + &finish("content_filter")).into(), 1024..2048),
+    ] {
+        let mock = Mock::start([events(body, Then::Close)]).await;
+        let upstream = mock.upstream(Protocol::OpenAi);
+        let mut stream = upstream.generate(&params(), &prompt, LONG, forwarding("big")).await.unwrap();
+        while let Ok(Some(_)) = stream.next().await {}
+        let status = upstream.status();
+        assert!(tokens.contains(&status.tokens) && status.in_flight == 0, "{status:?}");
+    }
+}
+
+#[tokio::test]
 async fn dropping_the_stream_closes_its_connection() {
     let mock = Mock::start([events(token("a"), Then::Hang)]).await;
     drop(start(&mock, LONG, forwarding("big")).await.unwrap());
