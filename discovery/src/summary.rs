@@ -355,6 +355,11 @@ impl Fnv {
             let settings =
                 task.settings.iter().flat_map(|setting| [&setting.key, &setting.value, &setting.origin]);
             [&task.section, &task.kind].into_iter().chain(settings).for_each(|text| self.text(text));
+            // Labels can change where no setting shows it: in their file, or behind the end of a truncated value.
+            if let Some(output) = &task.output {
+                [&output.labels_hash, &output.scores].into_iter().for_each(|text| self.text(text));
+                self.bytes(&output.dimensions.to_be_bytes());
+            }
         }
     }
 

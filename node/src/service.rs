@@ -15,12 +15,11 @@ use crossbeam_channel::{Sender, TrySendError};
 use lineside_mesh::{Incoming, Responder, Served, Service};
 use lineside_node_generation::{Generator, RunningGenerations};
 use lineside_node_repository::{ClusterModels, VersionId};
-use lineside_node_tasks::Request;
+use lineside_node_tasks::{Request, split_report};
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, CallContext, Fault, FaultCode, Health, InferParams, InferResult, LoadReport,
-    ModelInfo, ModelName, ModelParams, ModelsResult, NodeId, Parameters, PayloadBuilder, RunReport,
-    StatisticsParams, StatisticsResult, Tensor, decode_part, join_tensors, method, shorten_models,
-    split_pieces,
+    ModelInfo, ModelName, ModelParams, ModelsResult, NodeId, PayloadBuilder, RunReport, StatisticsParams,
+    StatisticsResult, Tensor, decode_part, join_tensors, method, shorten_models, split_pieces,
 };
 use tokio::time::Instant;
 use tracing::warn;
@@ -346,13 +345,10 @@ impl NodeState {
 
     /// Gives the answer that the cache has.
     fn answer_again(&self, model: &Model, outputs: &[Tensor], arrived: Instant, reply: Reply) {
+        let (outputs, parameters) = split_report(outputs);
         let (outputs, payload) = join_tensors(outputs);
-        let result = InferResult {
-            model: model.id.name.clone(),
-            version: model.id.version,
-            outputs,
-            parameters: Parameters::new(),
-        };
+        let result =
+            InferResult { model: model.id.name.clone(), version: model.id.version, outputs, parameters };
         model.counters.succeeded_at_once(arrived.elapsed(), now_ms());
         reply.answer(result, self.report(), payload);
     }

@@ -25,6 +25,7 @@ mod keys;
 mod lists;
 mod message;
 mod payload;
+mod prediction;
 pub mod problem;
 mod renamed;
 mod rollout;
@@ -63,6 +64,7 @@ pub use message::{
     shared_part,
 };
 pub use payload::{AlignedBuffer, PayloadBuilder, TENSOR_ALIGN, aligned_len};
+pub use prediction::{TaskOutput, fingerprint, score_report, task_kind};
 pub use problem::{Diagnostic, Severity};
 pub use rollout::*;
 pub use sampling::Sampling;

@@ -229,6 +229,7 @@ mod tests {
             section: TaskInfo::TABLE.to_owned(),
             kind: "x".repeat(20),
             settings: vec![setting; 30],
+            output: None,
         };
         let engine = Some(Box::new(EngineInfo { tasks: vec![task], ..EngineInfo::default() }));
         let all: Vec<_> =

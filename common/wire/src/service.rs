@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TextModel};
+use crate::{ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TaskOutput, TextModel};
 
 /// What a model does with an input that is no tensor of its own. The node turns it into tensors and back, as the
 /// model's settings say.
@@ -264,11 +264,14 @@ pub struct EngineInfo {
 pub struct TaskInfo {
     /// Its section in `model.toml`, which decides what a request holds: one of the constants of this type.
     pub section: String,
-    /// What it does, for a person: `object detection`.
+    /// What it does, such as `object detection`: one of [`task_kind`](crate::task_kind).
     pub kind: String,
     /// The settings that it runs with.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub settings: Vec<EffectiveSetting>,
+    /// What its results hold; absent where a list has no room for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub output: Option<TaskOutput>,
 }
 
 impl TaskInfo {

@@ -178,10 +178,10 @@ impl Floor {
                 (decode_part(&reply.result).unwrap(), reply.payload, report)
             }
         };
-        let InferResult { version, outputs, .. } = result;
+        let InferResult { version, outputs, parameters, .. } = result;
         let outputs = split_tensors(outputs, &payload).unwrap();
         let outputs = outputs.into_iter().map(|tensor| (tensor.name.clone(), tensor)).collect();
-        Ok(Answer { version, outputs, report })
+        Ok(Answer { version, outputs, parameters, report })
     }
 }
 
@@ -190,6 +190,7 @@ impl Floor {
 pub(super) struct Answer {
     pub(super) version: ModelVersion,
     pub(super) outputs: HashMap<String, Tensor>,
+    pub(super) parameters: lineside_wire::Parameters,
     pub(super) report: RunReport,
 }
 

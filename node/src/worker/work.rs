@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use lineside_node_runtime::backend::{RunError, Session, guarded};
-use lineside_node_tasks::{Run, TaskContext, TaskError};
-use lineside_wire::{Executed, Fault, FaultCode, InferResult, Parameters, RunReport, Tensor, join_tensors};
+use lineside_node_tasks::{Run, TaskContext, TaskError, split_report};
+use lineside_wire::{Executed, Fault, FaultCode, InferResult, RunReport, Tensor, join_tensors};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -156,12 +156,13 @@ impl Work<'_> {
         if let (Some(key), Some(cache)) = (job.cache_key.take(), &self.post.cache) {
             cache.put(key, outputs);
         }
+        let (outputs, parameters) = split_report(outputs);
         let (outputs, payload) = join_tensors(outputs);
         let result = InferResult {
             model: self.post.id.name.clone(),
             version: self.post.id.version,
             outputs,
-            parameters: Parameters::new(),
+            parameters,
         };
         let report = self.report(&mut job, ran);
         job.reply.answer(result, report, payload);

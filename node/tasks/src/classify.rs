@@ -10,7 +10,7 @@ mod verdict;
 use std::sync::Arc;
 
 use lineside_node_repository::settings::{SettingError, effective::Section};
-use lineside_wire::{Fault, InferParams, ModelName, Task, TaskInfo, Tensor};
+use lineside_wire::{Fault, InferParams, ModelName, Task, TaskInfo, TaskOutput, Tensor, task_kind};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::settings::Classify;
@@ -19,6 +19,7 @@ use crate::{
     ModelContext, TaskContext, TaskError,
     kind::{Handler, TaskKind, TaskRequest},
     origins::Origins,
+    report::{self, Report, ReportRequest},
     text::{
         Row, TextModel,
         document::{Document, Format, check_count, parse, respond},
@@ -57,6 +58,7 @@ struct ClassifyRequest {
     is_list: bool,
     top_k: Option<usize>,
     threshold: Option<f32>,
+    report: ReportRequest,
 }
 
 #[derive(Serialize)]
@@ -103,8 +105,17 @@ impl TaskKind for Classify {
 impl Handler for Classifier {
     fn kind(&self) -> &'static str {
         match self.head {
-            Head::Labels(_) => "text classification",
-            Head::Entities(_) => "named entity recognition",
+            Head::Labels(_) => task_kind::TEXT_CLASSIFICATION,
+            Head::Entities(_) => task_kind::ENTITY_RECOGNITION,
+        }
+    }
+
+    fn output(&self) -> TaskOutput {
+        let labels = self.labels.iter().map(String::as_str);
+        match &self.head {
+            Head::Labels(head) => head.output(TaskOutput::with_labels(labels)),
+            // Responses have the types of entities, not the tags of words.
+            Head::Entities(_) => TaskOutput::with_labels(labels.map(entities::entity_type)),
         }
     }
 
@@ -162,14 +173,22 @@ impl ClassifyRequest {
         check_count(texts.len(), "texts")?;
         // To transformers, an empty second text is none.
         let pair = pair.filter(|pair| !pair.is_empty());
-        Ok(Self { texts, pair, is_list, top_k: document.top_k, threshold: document.threshold })
+        Ok(Self {
+            texts,
+            pair,
+            is_list,
+            top_k: document.top_k,
+            threshold: document.threshold,
+            report: document.report,
+        })
     }
 
     /// The response for the result of each text.
-    fn respond<T: Serialize>(&self, results: &[T]) -> Result<Vec<Tensor>, TaskError> {
-        match results {
+    fn respond<T: Serialize>(&self, results: &[T], report: Option<Report>) -> Result<Vec<Tensor>, TaskError> {
+        let outputs = match results {
             [only] if !self.is_list => respond(only),
             _ => respond(&Results { results }),
-        }
+        };
+        report::attach(outputs?, report)
     }
 }

@@ -18,7 +18,8 @@ use bytes::Bytes;
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{
-    Datatype, Fault, FaultCode, InferParams, ModelName, Parameter, Task, TaskInfo, Tensor, bytes_elements,
+    Datatype, Fault, FaultCode, InferParams, ModelName, Parameter, Task, TaskInfo, TaskOutput, Tensor,
+    bytes_elements, task_kind,
 };
 
 pub(crate) use self::settings::Embed;
@@ -100,7 +101,12 @@ impl TaskKind for Embed {
 
 impl Handler for Embedder {
     fn kind(&self) -> &'static str {
-        "text embeddings"
+        task_kind::TEXT_EMBEDDING
+    }
+
+    fn output(&self) -> TaskOutput {
+        let width = self.width.map_or(0, |width| width.min(self.truncate_dim.unwrap_or(usize::MAX)));
+        TaskOutput { dimensions: u32::try_from(width).unwrap_or(0), ..TaskOutput::default() }
     }
 
     fn accept(

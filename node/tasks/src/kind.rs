@@ -14,7 +14,7 @@ use lineside_node_repository::{
         effective::{self, Section},
     },
 };
-use lineside_wire::{EffectiveSetting, Fault, InferParams, ModelName, Task, TaskInfo, Tensor};
+use lineside_wire::{EffectiveSetting, Fault, InferParams, ModelName, Task, TaskInfo, TaskOutput, Tensor};
 use serde::de::DeserializeOwned;
 use toml::Value;
 
@@ -71,8 +71,13 @@ pub(crate) trait TaskKind: DeserializeOwned {
 
 /// Serves the requests of one task for one loaded model.
 pub(crate) trait Handler: Debug + Send + Sync {
-    /// What it does, for a person: "object detection".
+    /// What it does: one of [`lineside_wire::task_kind`].
     fn kind(&self) -> &'static str;
+
+    /// What its results hold, by which gateways compare it with the targets of a route.
+    fn output(&self) -> TaskOutput {
+        TaskOutput::default()
+    }
 
     /// Checks a request as far as that is quick, on the network's thread, and returns the work for a worker.
     ///
@@ -163,6 +168,7 @@ impl LoadedTask {
             section: self.section.to_owned(),
             kind: self.handler.kind().to_owned(),
             settings: settings.collect(),
+            output: Some(self.handler.output()),
         }
     }
 }

@@ -41,6 +41,7 @@ mod model_config;
 mod numbers;
 mod origins;
 mod predict;
+mod report;
 mod rerank;
 mod scores;
 mod table;
@@ -60,6 +61,7 @@ use tokio::time::Instant;
 
 pub use implied::TaskModel;
 pub use kind::{TaskRequest, check_sections, effective_settings, imply_task, sample_settings, schema};
+pub use report::split_report;
 #[doc(hidden)]
 pub use table::rejection as table_rejection;
 
@@ -309,7 +311,7 @@ impl Tasks {
         ))
     }
 
-    /// Does what a request asks for.
+    /// Does what a request asks for. [`split_report`] makes a response of the result.
     ///
     /// # Errors
     /// See [`TaskError`].

@@ -39,7 +39,8 @@ use bytes::Bytes;
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{
-    Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskInfo, Tensor, bytes_elements, bytes_tensor,
+    Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskInfo, TaskOutput, Tensor, bytes_elements,
+    bytes_tensor, task_kind,
 };
 
 pub(crate) use self::settings::Predict;
@@ -54,6 +55,7 @@ use crate::{
     numbers::floats,
     only_input,
     origins::Origins,
+    report::{self, Report, ReportRequest},
     wanted, whole,
 };
 
@@ -86,6 +88,7 @@ struct Options {
     top_k: Option<u32>,
     threshold: Option<f32>,
     heatmap: bool,
+    report: ReportRequest,
 }
 
 /// An output of the model as numbers.
@@ -154,10 +157,20 @@ impl TaskKind for Predict {
 impl Handler for Predictor {
     fn kind(&self) -> &'static str {
         match self.decoder {
-            Decoder::Classification(_) => "image classification",
-            Decoder::Detection(_) => "object detection",
-            Decoder::Anomaly(_) => "anomaly detection",
-            Decoder::Embedding(_) => "image embedding",
+            Decoder::Classification(_) => task_kind::IMAGE_CLASSIFICATION,
+            Decoder::Detection(_) => task_kind::OBJECT_DETECTION,
+            Decoder::Anomaly(_) => task_kind::ANOMALY_DETECTION,
+            Decoder::Embedding(_) => task_kind::IMAGE_EMBEDDING,
+        }
+    }
+
+    fn output(&self) -> TaskOutput {
+        let labels = TaskOutput::with_labels(self.labels.iter().map(String::as_str));
+        match &self.decoder {
+            Decoder::Classification(classifier) => classifier.output(labels),
+            Decoder::Detection(detector) => detector.output(labels),
+            Decoder::Anomaly(detector) => detector.output(),
+            Decoder::Embedding(_) => TaskOutput::default(),
         }
     }
 
@@ -182,7 +195,12 @@ impl Handler for Predictor {
             return Err(invalid(format!("{model} has no heat map: leave out the parameter heatmap")));
         }
         let top_k = whole(params, "top_k", ANSWERS_MAX)?;
-        let options = Options { top_k, threshold: number(params, "threshold")?, heatmap };
+        let options = Options {
+            top_k,
+            threshold: number(params, "threshold")?,
+            heatmap,
+            report: ReportRequest::read(params)?,
+        };
         Ok(TaskRequest(Box::new(move |turn| self.run(&tensor.bytes, options, turn))))
     }
 
@@ -211,8 +229,8 @@ impl Handler for Predictor {
             let key = if is_detection { "predict.boxes" } else { "predict.output" };
             SettingError::new(key, format!("does not fit the model's output for a test image: {reason}"))
         })?;
-        warnings.extend(match &self.decoder {
-            Decoder::Classification(classifier) => classifier.logits_warning(&outputs[0]),
+        warnings.extend(match &mut self.decoder {
+            Decoder::Classification(classifier) => classifier.probe(&outputs[0]),
             Decoder::Anomaly(detector) => {
                 detector.heatmap_size(&outputs).and_then(|size| self.input.adopt_size(size))
             }
@@ -275,11 +293,26 @@ impl Predictor {
         })?;
         let outputs = turn.run(&inputs, &self.outputs, 1)?;
         turn.finish(|| {
-            let json = self.decode(&numbers(&outputs)?, &placement, options).map_err(TaskError::Outputs)?;
+            let outputs = numbers(&outputs)?;
+            let json = self.decode(&outputs, &placement, options).map_err(TaskError::Outputs)?;
             let bytes = bytes_tensor([&json[..]]).map_err(RunError::from)?;
             let tensor = Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![1], bytes.into());
-            Ok(vec![tensor.map_err(RunError::from)?])
+            report::attach(
+                vec![tensor.map_err(RunError::from)?],
+                self.report(&outputs, &placement, options.report),
+            )
         })
+    }
+
+    /// The score report for outputs that were decoded.
+    fn report(&self, outputs: &[Output], placement: &Placement, wanted: ReportRequest) -> Option<Report> {
+        match &self.decoder {
+            Decoder::Classification(classifier) => wanted.confidence.then(|| classifier.report(&outputs[0])),
+            Decoder::Detection(detector) => {
+                wanted.band.map(|band| detector.report(outputs, self.labels.len(), placement.input(), band))
+            }
+            Decoder::Anomaly(_) | Decoder::Embedding(_) => None,
+        }
     }
 
     /// The response as JSON, or why the outputs are implausible.

@@ -12,7 +12,7 @@ use lineside_node_repository::{
         effective::{Section, open, written},
     },
 };
-use lineside_wire::{Fault, InferParams, ModelName, Task, TaskInfo, Tensor, TensorSpec};
+use lineside_wire::{Fault, InferParams, ModelName, Task, TaskInfo, Tensor, TensorSpec, task_kind};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -189,7 +189,7 @@ fn check_head(files: &TextFiles) -> Result<(), SettingError> {
 
 impl Handler for Reranker {
     fn kind(&self) -> &'static str {
-        "reranking"
+        task_kind::RERANKING
     }
 
     fn accept(

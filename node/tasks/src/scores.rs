@@ -4,6 +4,9 @@ use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
+/// How far a probability may lie outside 0 to 1: a step of an output that is quantised to 8 bits, twice.
+const PROBABILITY_TOLERANCE: f32 = 0.01;
+
 /// What turns a model's outputs into scores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -24,6 +27,10 @@ impl Activation {
             Self::None => {}
         }
     }
+}
+
+pub(crate) fn is_probability(score: f32) -> bool {
+    (-PROBABILITY_TOLERANCE..=1.0 + PROBABILITY_TOLERANCE).contains(&score)
 }
 
 pub(crate) fn sigmoid(logit: f32) -> f32 {

@@ -27,7 +27,8 @@ use std::sync::Arc;
 use lineside_node_repository::settings::{SettingError, effective::Section};
 use lineside_node_runtime::backend::RunError;
 use lineside_wire::{
-    Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskInfo, Tensor, bytes_elements, bytes_tensor,
+    Datatype, Fault, InferParams, ModelName, Parameter, Task, TaskInfo, TaskOutput, Tensor, bytes_elements,
+    bytes_tensor, task_kind,
 };
 
 pub use self::document::rejection;
@@ -58,6 +59,8 @@ struct TableHandler {
     inputs: Inputs,
     outputs: Outputs,
     decimal: Option<Decimal>,
+    /// Whether rows get probabilities, as far as the signature and a made-up row tell.
+    has_scores: bool,
 }
 
 #[derive(Debug)]
@@ -96,13 +99,30 @@ impl TaskKind for Table {
 
     fn load(&self, model: ModelContext<'_>) -> Result<Arc<dyn Handler>, SettingError> {
         let (inputs, outputs) = (Inputs::new(self, model)?, Outputs::new(self, model)?);
-        Ok(Arc::new(TableHandler { inputs, outputs, decimal: self.decimal }))
+        let has_scores = outputs.numbers.is_some() && !outputs.labels.is_empty();
+        Ok(Arc::new(TableHandler { inputs, outputs, decimal: self.decimal, has_scores }))
     }
 }
 
 impl Handler for TableHandler {
     fn kind(&self) -> &'static str {
-        if self.outputs.is_classifier() { "tabular classification" } else { "tabular regression" }
+        if self.outputs.is_classifier() {
+            task_kind::TABLE_CLASSIFICATION
+        } else {
+            task_kind::TABLE_REGRESSION
+        }
+    }
+
+    fn output(&self) -> TaskOutput {
+        let Outputs { labels, verdict, .. } = &self.outputs;
+        TaskOutput {
+            verdicts: verdict
+                .iter()
+                .flat_map(|verdict| [verdict.pass.clone(), verdict.fail.clone()])
+                .collect(),
+            scores: if self.has_scores { TaskOutput::EXCLUSIVE } else { TaskOutput::NO_SCORES }.to_owned(),
+            ..TaskOutput::with_labels(labels.iter().map(String::as_str))
+        }
     }
 
     fn accept(
@@ -132,7 +152,9 @@ impl Handler for TableHandler {
         let rows = [self.inputs.sample_row()];
         // A model may reject made-up values, such as an unknown category, and still serve real ones.
         if let Ok(outputs) = self.infer(&rows, turn) {
-            Response::new(&self.outputs, ScoreFilter::default()).check_sample(&outputs)?;
+            let response = Response::new(&self.outputs, ScoreFilter::default());
+            response.check_sample(&outputs)?;
+            self.has_scores &= !response.lacks_probabilities(&outputs);
         }
         Ok(Vec::new())
     }

@@ -253,7 +253,7 @@ pub(super) enum TaskLine {
 pub(super) fn task_lines(tasks: &[TaskInfo], rejection: &str) -> Vec<TaskLine> {
     let clean = |text: &str| text.replace(|c: char| c.is_control(), "?");
     let mut facts = Vec::new();
-    for TaskInfo { section, kind, settings } in tasks {
+    for TaskInfo { section, kind, settings, .. } in tasks {
         // A shortened list has no kinds.
         facts.push(format!("task: {}", if kind.is_empty() { section } else { kind }));
         let settings = settings.iter();
@@ -354,8 +354,12 @@ mod tests {
     fn tasks_are_shown_with_the_origin_of_each_value() {
         let [key, value, origin] = ["predict.mean", "[0.5]", "preprocessor_config.json"].map(str::to_owned);
         let settings = vec![lineside_wire::EffectiveSetting { key, value, origin }];
-        let task =
-            TaskInfo { section: "predict".to_owned(), kind: "image classification".to_owned(), settings };
+        let task = TaskInfo {
+            section: "predict".to_owned(),
+            kind: "image classification".to_owned(),
+            settings,
+            output: None,
+        };
         let mut text = String::new();
         engine(&mut text, &EngineInfo { tasks: vec![task], ..EngineInfo::default() }, 1);
         let expected =

@@ -12,6 +12,7 @@ use serde::Serialize;
 use super::{Classifier, Classify, ClassifyRequest};
 use crate::{
     TaskContext, TaskError,
+    report::Report,
     scores::{best_first, softmax, top},
     text::{
         TEXTS_MAX, prepare_each,
@@ -101,13 +102,17 @@ impl EntityHead {
             let mut of_texts = vec![Vec::new(); request.texts.len()];
             windows.spans.iter().zip(found).for_each(|((text, _), found)| of_texts[*text].push(found));
             let threshold = request.threshold.or(self.threshold).unwrap_or(0.0);
-            let result = |((windows, text), truncated): ((Vec<_>, _), _)| {
-                let mut entities = with_texts(merge(windows), String::as_str(text));
+            let merged: Vec<_> = of_texts.into_iter().map(merge).collect();
+            let scores = merged.iter().flatten().map(|entity| entity.score);
+            let report = request.report.band.map(|band| Report::scores(scores, band));
+            let result = |((entities, text), truncated): ((Vec<_>, _), _)| {
+                let mut entities = with_texts(entities, String::as_str(text));
                 entities.retain(|entity| threshold <= entity.score);
                 Entities { entities, truncated }
             };
             request.respond(
-                &of_texts.into_iter().zip(&request.texts).zip(truncated).map(result).collect::<Vec<_>>(),
+                &merged.into_iter().zip(&request.texts).zip(truncated).map(result).collect::<Vec<_>>(),
+                report,
             )
         })
     }
@@ -163,13 +168,18 @@ fn words<'a, 'b>(
     words
 }
 
+/// The label in a response for a tag: `PER` for `B-PER`.
+pub(super) fn entity_type(tag: &str) -> &str {
+    tag.split_once('-').map_or(tag, |(_, kind)| kind)
+}
+
 /// Joins words into entities, whose score is the mean of theirs.
 fn group<'a>(words: &[Entity<'a>]) -> Vec<Entity<'a>> {
     let kind = |word: &Entity<'a>| {
         word.label.strip_prefix("B-").or(word.label.strip_prefix("I-")).unwrap_or(word.label)
     };
     let entity = |words: &[Entity<'a>]| Entity {
-        label: words[0].label.split_once('-').map_or(words[0].label, |(_, kind)| kind),
+        label: entity_type(words[0].label),
         score: words.iter().map(|word| word.score).sum::<f32>() / words.len() as f32,
         end: words[words.len() - 1].end,
         ..words[0]

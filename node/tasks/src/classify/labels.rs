@@ -3,12 +3,13 @@
 use std::ops::Not;
 
 use lineside_node_repository::settings::SettingError;
-use lineside_wire::Tensor;
+use lineside_wire::{TaskOutput, Tensor};
 use serde::Serialize;
 
 use super::{Classifier, Classify, ClassifyRequest, verdict::Judge};
 use crate::{
     TaskContext, TaskError,
+    report::{Report, confidence},
     scores::{Activation, best_first, top},
     text::prepare_each,
 };
@@ -47,6 +48,17 @@ impl LabelHead {
         Ok(Self { activation, top_k: settings.top_k as usize, threshold: settings.threshold, judge })
     }
 
+    /// Completes the description of its labels.
+    pub(super) fn output(&self, labels: TaskOutput) -> TaskOutput {
+        let scores = match self.activation {
+            Activation::Softmax => TaskOutput::EXCLUSIVE,
+            Activation::Sigmoid => TaskOutput::INDEPENDENT,
+            Activation::None => TaskOutput::RAW,
+        };
+        let verdicts = self.judge.as_ref().map(Judge::words).unwrap_or_default();
+        TaskOutput { verdicts, scores: scores.to_owned(), ..labels }
+    }
+
     pub(super) fn run(
         &self,
         classifier: &Classifier,
@@ -59,10 +71,12 @@ impl LabelHead {
             prepare_each(&request.texts, "text", turn, encode)?.into_iter().unzip();
         let threshold = request.threshold.or(self.threshold).unwrap_or(f32::NEG_INFINITY);
         let mut results = vec![Labels::default(); sequences.len()];
+        let mut lowest = request.report.confidence.then_some(1.0_f32);
         model.run(&sequences, turn, |at, row| {
             classifier.check(row)?;
             let mut scores = row.values.to_vec();
             self.activation.apply(&mut scores);
+            lowest = lowest.map(|lowest| lowest.min(confidence(&scores, self.activation)));
             let count = request.top_k.unwrap_or(self.top_k);
             let order = top(&scores, count, |a, b| best_first(f64::from(*a), f64::from(*b)));
             let shown =
@@ -75,6 +89,6 @@ impl LabelHead {
             };
             Ok(())
         })?;
-        turn.finish(|| request.respond(&results))
+        turn.finish(|| request.respond(&results, lowest.map(Report::Confidence)))
     }
 }

@@ -54,6 +54,11 @@ impl Judge {
         Ok(Self { is_ok, score_min, is_multi_label, pass, fail })
     }
 
+    /// The words for pass and fail.
+    pub(super) fn words(&self) -> Vec<String> {
+        vec![self.pass.clone(), self.fail.clone()]
+    }
+
     /// The word for the scores of all labels. A text that is empty or was not read completely never passes.
     pub(super) fn verdict(&self, scores: &[f32], is_complete: bool) -> &str {
         let has_fault =

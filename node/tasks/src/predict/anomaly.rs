@@ -2,16 +2,14 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use lineside_node_repository::settings::SettingError;
+use lineside_wire::TaskOutput;
 use serde::Serialize;
 
-use super::{
-    Options, Output,
-    image::encode_gray_png,
-    response::to_json,
-    settings::Predict,
-    verdict::{Judge, is_probability},
+use super::{Options, Output, image::encode_gray_png, response::to_json, settings::Predict, verdict::Judge};
+use crate::{
+    fitting::{ModelContext, position},
+    scores::is_probability,
 };
-use crate::fitting::{ModelContext, position};
 
 /// anomalib normalises scores so that the threshold of training lies here.
 pub(super) const THRESHOLD: f32 = 0.5;
@@ -73,6 +71,10 @@ impl AnomalyDetector {
         let judge = Judge::new(&settings.verdict.clone().unwrap_or_default(), &[], threshold)?;
         let expects_probability = settings.expects_probabilities();
         Ok((Self { threshold, expects_probability, heatmap, decision, judge }, outputs))
+    }
+
+    pub(super) fn output(&self) -> TaskOutput {
+        TaskOutput { verdicts: self.judge.words(), ..TaskOutput::default() }
     }
 
     pub(super) const fn has_heatmap(&self) -> bool {

@@ -2,8 +2,8 @@
 
 use std::cmp::Ordering;
 
-use super::{Output, verdict::is_probability};
-use crate::scores::{best_first, top};
+use super::Output;
+use crate::scores::{best_first, is_probability, top};
 
 /// Largest index of a label: up to here, an FP32 counts without gaps.
 const LABEL_MAX: f32 = 16_777_216.0;

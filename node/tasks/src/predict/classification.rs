@@ -1,16 +1,19 @@
 //! A score for each label. Pure.
 
 use lineside_node_repository::settings::SettingError;
-use lineside_wire::TensorSpec;
+use lineside_wire::{TaskOutput, TensorSpec};
 use serde::Serialize;
 
 use super::{
     Options, Output,
     response::{Label, to_json},
     settings::Predict,
-    verdict::{Judge, is_probability},
+    verdict::Judge,
 };
-use crate::scores::{Activation, best_first, top};
+use crate::{
+    report::{Report, confidence},
+    scores::{Activation, best_first, is_probability, top},
+};
 
 /// The sigmoid's score from which a label applies, unless `min_score` is set.
 const SIGMOID_SCORE_MIN: f32 = 0.5;
@@ -22,6 +25,8 @@ pub(super) struct Classifier {
     top_k: u32,
     threshold: Option<f32>,
     judge: Option<Judge>,
+    /// Whether the test image showed that the model's outputs are no probabilities.
+    gives_logits: bool,
 }
 
 #[derive(Serialize)]
@@ -52,7 +57,13 @@ impl Classifier {
         let score_min = if is_sigmoid { SIGMOID_SCORE_MIN } else { f32::NEG_INFINITY };
         let judge =
             settings.verdict.as_ref().map(|verdict| Judge::new(verdict, labels, score_min)).transpose()?;
-        let classifier = Self { activation, top_k: settings.top_k, threshold: settings.threshold, judge };
+        let classifier = Self {
+            activation,
+            top_k: settings.top_k,
+            threshold: settings.threshold,
+            judge,
+            gives_logits: false,
+        };
 
         let TensorSpec { name, shape, .. } = output;
         if shape.iter().filter(|dim| **dim > 1).count() > 1 {
@@ -91,8 +102,33 @@ impl Classifier {
         Err(reason.to_owned())
     }
 
+    /// Completes the description of its labels.
+    pub(super) fn output(&self, labels: TaskOutput) -> TaskOutput {
+        let scores = match self.activation {
+            Some(Activation::Softmax) => TaskOutput::EXCLUSIVE,
+            Some(Activation::Sigmoid) => TaskOutput::INDEPENDENT,
+            Some(Activation::None) | None if self.gives_logits => TaskOutput::RAW,
+            Some(Activation::None) | None => "",
+        };
+        let verdicts = self.judge.as_ref().map(Judge::words).unwrap_or_default();
+        TaskOutput { verdicts, scores: scores.to_owned(), ..labels }
+    }
+
+    pub(super) fn report(&self, output: &Output) -> Report {
+        let activation = self.activation.unwrap_or(Activation::None);
+        let mut scores = output.values.clone();
+        activation.apply(&mut scores);
+        Report::Confidence(confidence(&scores, activation))
+    }
+
+    /// Learns from the output for a test image. Returns a warning.
+    pub(super) fn probe(&mut self, output: &Output) -> Option<String> {
+        self.gives_logits = !output.values.iter().copied().all(is_probability);
+        self.logits_warning(output)
+    }
+
     /// A threshold only shortens the list, so it gets a warning where a verdict's limit gets an error.
-    pub(super) fn logits_warning(&self, output: &Output) -> Option<String> {
+    fn logits_warning(&self, output: &Output) -> Option<String> {
         self.logits_mismatch(self.threshold, &output.values)
     }
 

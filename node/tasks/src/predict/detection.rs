@@ -3,11 +3,12 @@
 mod entry;
 
 use lineside_node_repository::settings::SettingError;
+use lineside_wire::TaskOutput;
 use serde::Serialize;
 
 use self::entry::{Entry, Shape};
 use super::{
-    Options, Output,
+    ANSWERS_MAX, Options, Output,
     boxes::{self, DetectedBox, ScoreFilter},
     detr,
     geometry::Placement,
@@ -18,7 +19,7 @@ use super::{
     verdict::Judge,
     yolo::{ExpectedOutput, Rows},
 };
-use crate::{fitting::ModelContext, scores::Activation};
+use crate::{fitting::ModelContext, report::Report, scores::Activation};
 
 /// The defaults of `threshold`, `nms` and `max_boxes`.
 pub(super) const THRESHOLD: f32 = 0.25;
@@ -144,7 +145,8 @@ impl Detector {
             // Its makers keep as many pairs of query and label as there are queries.
             count = count.min(outputs[0].values.len() / 4);
         }
-        let (kept, mut truncated) = self.suppress(&found, count);
+        let nms = self.nms.or(found.rows.filter(Rows::needs_nms).map(|_| IOU_MAX));
+        let (kept, mut truncated) = self.suppress(&found, nms, count);
         let mut boxes = Vec::with_capacity(kept.len());
         let mut points = 0;
         for one in kept {
@@ -158,6 +160,39 @@ impl Detector {
             boxes.push(entry);
         }
         Ok(to_json(&Response { boxes, truncated, verdict }))
+    }
+
+    /// The scores within a band of the boxes that survive suppression, whatever the thresholds.
+    ///
+    /// It reads the outputs again, so that a weak box can neither change the response nor fail it.
+    pub(super) fn report(
+        &self,
+        outputs: &[Output],
+        labels: usize,
+        input: [u32; 2],
+        band: [f32; 2],
+    ) -> Report {
+        let Ok(mut found) = self.candidates(outputs, labels, input, band[0]) else {
+            return Report::Scores(None);
+        };
+        found.boxes.retain(|one| !one.is_inverted());
+        // Models that need no NMS at their threshold do have weak duplicates below it.
+        match self.suppress(&found, self.nms.or(Some(IOU_MAX)), ANSWERS_MAX as usize) {
+            (kept, false) => Report::scores(kept.iter().map(|one| one.score), band),
+            (_, true) => Report::Scores(None),
+        }
+    }
+
+    /// Completes the description of its labels.
+    pub(super) fn output(&self, labels: TaskOutput) -> TaskOutput {
+        let field = match self.shape {
+            Shape::Plain => "",
+            Shape::Polygons => "polygons",
+            Shape::Keypoints(..) => "keypoints",
+            Shape::Rotated => "rotated",
+        };
+        let verdicts = self.judge.as_ref().map(Judge::words).unwrap_or_default();
+        TaskOutput { verdicts, box_field: field.to_owned(), ..labels }
     }
 
     fn candidates<'a>(
@@ -193,8 +228,7 @@ impl Detector {
     }
 
     /// The best `count` boxes after suppression, and whether there are more.
-    fn suppress(&self, found: &Candidates<'_>, count: usize) -> (Vec<DetectedBox>, bool) {
-        let nms = self.nms.or(found.rows.filter(Rows::needs_nms).map(|_| IOU_MAX));
+    fn suppress(&self, found: &Candidates<'_>, nms: Option<f32>, count: usize) -> (Vec<DetectedBox>, bool) {
         let (mut kept, is_partial) = match nms {
             Some(iou_max) if self.shape == Shape::Rotated => (
                 rotated::suppress(&found.boxes, |one| found.angle(one), iou_max, count + 1),

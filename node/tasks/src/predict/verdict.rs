@@ -4,9 +4,6 @@ use lineside_node_repository::settings::SettingError;
 
 use crate::verdict::Verdict;
 
-/// How far a probability may lie outside 0 to 1: a step of an output that is quantised to 8 bits, twice.
-const PROBABILITY_TOLERANCE: f32 = 0.01;
-
 /// `[predict.verdict]`, checked against the labels.
 #[derive(Clone, Debug)]
 pub(super) struct Judge {
@@ -33,6 +30,11 @@ impl Judge {
         })
     }
 
+    /// The words for pass and fail.
+    pub(super) fn words(&self) -> Vec<String> {
+        vec![self.pass.clone(), self.fail.clone()]
+    }
+
     pub(super) fn word(&self, passes: bool) -> &str {
         if passes { &self.pass } else { &self.fail }
     }
@@ -54,8 +56,4 @@ impl Judge {
         };
         !any(Self::is_defect) && (any(Self::confirms) || !self.is_ok.contains(&true))
     }
-}
-
-pub(super) fn is_probability(score: f32) -> bool {
-    (-PROBABILITY_TOLERANCE..=1.0 + PROBABILITY_TOLERANCE).contains(&score)
 }

@@ -81,13 +81,16 @@ impl<'a> Response<'a> {
             return Err(SettingError::new("table.labels", reason));
         }
         let needs_probabilities = verdict.as_ref().is_some_and(|verdict| verdict.min_score.is_some());
-        if needs_probabilities
-            && scores.iter().all(|score| score.is_finite())
-            && !self.are_probabilities(&scores)
-        {
+        if needs_probabilities && self.lacks_probabilities(tensors) {
             return Err(SettingError::new(MIN_SCORE, NO_PROBABILITIES));
         }
         Ok(())
+    }
+
+    /// Whether the outputs for one made-up row show that the scores are no probabilities.
+    pub(super) fn lacks_probabilities(&self, tensors: &[Tensor]) -> bool {
+        let Some(scores) = self.outputs.numbers.and(tensors.last()).and_then(floats) else { return false };
+        scores.iter().all(|score| score.is_finite()) && !self.are_probabilities(&scores)
     }
 
     /// Adds the results of a chunk. `tensors` are those of [`Outputs::wanted`].

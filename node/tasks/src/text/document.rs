@@ -10,7 +10,7 @@ use lineside_wire::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{TEXTS_MAX, files::NAME_CHARS_MAX};
-use crate::{TaskError, invalid, number, only_input, wanted, whole};
+use crate::{TaskError, invalid, number, only_input, report::ReportRequest, wanted, whole};
 
 /// Largest request document, in bytes: 8 KiB for each of the most texts. Parsing takes up to ten times as much.
 const DOCUMENT_BYTES_MAX: usize = 16 << 20;
@@ -35,6 +35,7 @@ pub(crate) struct Document {
     format: Option<Format>,
     pub(crate) top_k: Option<usize>,
     pub(crate) threshold: Option<f32>,
+    pub(crate) report: ReportRequest,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +71,13 @@ impl Document {
             Some(_) => return Err(invalid(format!("the parameter {} is text", Task::CONTENT_TYPE))),
         };
         let top_k = whole(params, "top_k", TEXTS_MAX as u32)?.map(|count| count as usize);
-        Ok(Self { element: tensor.bytes, format, top_k, threshold: number(params, "threshold")? })
+        Ok(Self {
+            element: tensor.bytes,
+            format,
+            top_k,
+            threshold: number(params, "threshold")?,
+            report: ReportRequest::read(params)?,
+        })
     }
 
     /// The document's text and format.

@@ -367,3 +367,22 @@ fn sparse_ultralytics_metadata_is_not_misread() {
     obb.graph.metadata.remove("names");
     assert_eq!(obb.settings("boxes = 'yolo'").rotated, Some(true));
 }
+
+#[test]
+fn report_has_weak_boxes_but_not_the_duplicates_of_confident_ones() {
+    use crate::report::{Report, ReportRequest};
+
+    let export = Export::ultralytics(&[("output0", &[1, 3, 6])], &[("task", "detect"), ("end2end", "True")]);
+    let predictor = export.load("[verdict]").unwrap().2;
+    let report = |third: [f32; 6]| {
+        let rows = [[0.0, 0.0, 20.0, 20.0, 0.9, 0.0], [0.0, 0.0, 20.0, 21.0, 0.2, 0.0], third];
+        let outputs = [Output::of(&[1, 3, 6], rows.as_flattened())];
+        assert_eq!(parsed(export.respond("[verdict]", &outputs))["boxes"].as_array().unwrap().len(), 1);
+        let wanted = ReportRequest { confidence: true, band: Some([0.1, 0.25]) };
+        predictor.report(&outputs, &predictor.input.geometry.place([128, 64]), wanted).unwrap()
+    };
+    assert_eq!(report([40.0, 40.0, 50.0, 50.0, 0.15, 0.0]), Report::Scores(Some(vec![0.15])));
+    assert_eq!(report([40.0, 40.0, 50.0, 50.0, 0.05, 0.0]), Report::Scores(Some(Vec::new())));
+    assert_eq!(report([50.0, 50.0, 40.0, 40.0, 0.15, 0.0]), Report::Scores(Some(Vec::new())), "inverted");
+    assert_eq!(report([f32::NAN, 40.0, 50.0, 50.0, 0.15, 0.0]), Report::Scores(None));
+}

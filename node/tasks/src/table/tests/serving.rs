@@ -83,7 +83,7 @@ impl Model {
         table.complete(model, &mut Origins::default()).unwrap();
         let parts = Inputs::new(&table, model).and_then(|inputs| Ok((inputs, Outputs::new(&table, model)?)));
         let (inputs, outputs) = parts.map_err(|wrong| wrong.reason)?;
-        let mut handler = TableHandler { inputs, outputs, decimal: table.decimal };
+        let mut handler = TableHandler { has_scores: true, inputs, outputs, decimal: table.decimal };
         handler.probe(&mut TaskContext::new(self, &|| Ok(()))).map_err(|wrong| wrong.reason)?;
         Ok(handler)
     }

@@ -1,0 +1,100 @@
+//! What nodes tell gateways about predictions, so that a route can judge one and choose a model to replace it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+/// The values of [`TaskInfo::kind`](crate::TaskInfo::kind); further ones may come.
+pub mod task_kind {
+    #![expect(missing_docs, reason = "each value is its own description")]
+
+    pub const IMAGE_CLASSIFICATION: &str = "image classification";
+    pub const OBJECT_DETECTION: &str = "object detection";
+    pub const ANOMALY_DETECTION: &str = "anomaly detection";
+    pub const IMAGE_EMBEDDING: &str = "image embedding";
+    pub const TEXT_CLASSIFICATION: &str = "text classification";
+    pub const ENTITY_RECOGNITION: &str = "named entity recognition";
+    pub const RERANKING: &str = "reranking";
+    pub const TEXT_EMBEDDING: &str = "text embeddings";
+    pub const TABLE_CLASSIFICATION: &str = "tabular classification";
+    pub const TABLE_REGRESSION: &str = "tabular regression";
+}
+
+/// Parameters by which a prediction comes with scores that its document may omit. They never change the document.
+/// Released nodes, and models to which they do not apply, ignore them.
+pub mod score_report {
+    /// Of a request, true: asks a classifier of images or texts for [`CONFIDENCE`].
+    pub const WANTS_CONFIDENCE: &str = "report_confidence";
+    /// Of a request, a number: the lowest score that is wanted in [`SCORES`].
+    pub const SCORES_MIN: &str = "report_scores_min";
+    /// Of a request, a number: the highest score that is wanted in [`SCORES`].
+    pub const SCORES_MAX: &str = "report_scores_max";
+    /// Of a response, a number from 0 to 1: the probability of the least certain decision.
+    pub const CONFIDENCE: &str = "confidence";
+    /// Of a response, text: the scores of boxes or entities, separated by commas, or [`INCOMPLETE`].
+    pub const SCORES: &str = "candidate_scores";
+    /// The value of [`SCORES`] where there are too many, or they cannot be read.
+    pub const INCOMPLETE: &str = "incomplete";
+}
+
+/// What the results of a task hold.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TaskOutput {
+    /// How many different labels it has; 0 where they have no names.
+    pub labels: u32,
+    /// The [`fingerprint`] of the sorted set of labels; empty where they have no names.
+    pub labels_hash: String,
+    /// The words for pass and fail; empty where it gives no verdict.
+    pub verdicts: Vec<String>,
+    /// What a classifier's scores are: one of the constants of this type; empty where that is unknown.
+    pub scores: String,
+    /// What each box also has: `polygons`, `keypoints` or `rotated`; else empty.
+    pub box_field: String,
+    /// The length of a text's embedding; 0 where it is unknown.
+    pub dimensions: u32,
+}
+
+impl TaskOutput {
+    /// Probabilities that add up to 1.
+    pub const EXCLUSIVE: &str = "exclusive";
+    /// A probability for each label on its own.
+    pub const INDEPENDENT: &str = "independent";
+    /// Logits, or other numbers that are no probabilities.
+    pub const RAW: &str = "raw";
+    /// Predictions have a label and no score.
+    pub const NO_SCORES: &str = "none";
+
+    /// A description with these labels, whatever their order.
+    #[must_use]
+    pub fn with_labels<'a>(labels: impl IntoIterator<Item = &'a str>) -> Self {
+        let set: BTreeSet<&str> = labels.into_iter().collect();
+        let labels = u32::try_from(set.len()).unwrap_or(u32::MAX);
+        let labels_hash = if set.is_empty() { String::new() } else { fingerprint(set) };
+        Self { labels, labels_hash, ..Self::default() }
+    }
+}
+
+/// FNV-1a of texts, each followed by the byte 0xff, in 16 hexadecimal digits. It is equal in every release, and
+/// detects mistakes, not forgery.
+#[must_use]
+pub fn fingerprint<'a>(texts: impl IntoIterator<Item = &'a str>) -> String {
+    // UTF-8 never has 0xff, so different lists give different bytes.
+    let bytes = texts.into_iter().flat_map(|text| text.bytes().chain([0xff]));
+    let add = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
+    format!("{:016x}", bytes.fold(0xcbf2_9ce4_8422_2325, add))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn labels_are_hashed_as_a_set() {
+        let output = TaskOutput::with_labels(["ok", "dent", "ok"]);
+        assert_eq!((output.labels, &*output.labels_hash), (2, "2b9a5410852c3c08"));
+        assert_eq!(output, TaskOutput::with_labels(["dent", "ok"]));
+        assert_ne!(output, TaskOutput::with_labels(["den", "tok"]));
+        assert_eq!(TaskOutput::with_labels([]), TaskOutput::default());
+    }
+}
