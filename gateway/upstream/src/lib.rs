@@ -28,6 +28,7 @@ mod oip;
 mod openai;
 mod probe;
 mod send;
+mod prediction;
 pub mod unsure;
 mod upstream;
 

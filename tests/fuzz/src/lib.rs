@@ -8,6 +8,7 @@ mod gateway;
 mod mesh;
 mod node;
 mod parts;
+mod prediction;
 mod wire;
 
 pub use certs::{enrolment, identity, token};
@@ -15,4 +16,5 @@ pub use gateway::{jsonrpc, oip};
 pub use lineside_gateway_upstream::fuzzing::openai;
 pub use mesh::serve;
 pub use node::{gguf, model, table};
+pub use prediction::prediction;
 pub use wire::{frame, message};
