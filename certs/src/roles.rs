@@ -56,6 +56,9 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::CLUSTER_STATUS, EVERYBODY),
     (method::GATEWAY_ACTIVITY, EVERYBODY),
     (method::GATEWAY_USAGE, &[Node, Gateway]),
+    (method::UPSTREAMS_LIST, EVERYBODY),
+    // It spends budget. A command on a member's machine has that member's identity.
+    (method::UPSTREAMS_CHECK, &[Node, Gateway, Admin]),
     // Signed, and nothing in it is secret: whoever is behind must be able to ask whoever it meets.
     (method::TRUST_GET, EVERYBODY),
     // An admin's certificate lasts a working day and is issued anew by a person.

@@ -56,6 +56,12 @@ pub mod subject {
     pub const WAITING_JOBS: &str = "waiting_jobs";
     /// A webhook keeps failing.
     pub const WEBHOOKS: &str = "webhooks";
+    /// An upstream is down, or rejects its key.
+    pub const UPSTREAMS: &str = "upstreams";
+    /// An upstream's daily budget is spent or unavailable.
+    pub const BUDGETS: &str = "budgets";
+    /// A route cannot use one of its targets.
+    pub const ROUTES: &str = "routes";
 }
 
 /// One problem or warning of a cluster.

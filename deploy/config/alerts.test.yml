@@ -120,3 +120,46 @@ tests:
           - { labels: '{alertname="LinesideRequestsRejected", model="part"}', value: 1 }
           - { labels: '{alertname="LinesideJobsWaitForModel", model="gone"}', value: 1 }
           - { labels: '{alertname="LinesideWebhookFails"}', value: 1 }
+
+  - name: an upstream is down for one gateway, then rejects its key, and then works
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_upstream_up{upstream="hq", instance="press:8080"}', values: 1x20 }
+      - { series: 'lineside_upstream_up{upstream="hq", instance="weld:8080"}', values: 0x3 1x16 }
+      - { series: 'lineside_diagnostics{severity="problem", about="upstreams"}', values: 1x7 stale }
+    promql_expr_test:
+      - expr: count by (alertname, upstream) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="LinesideUpstreamDown", upstream="hq"}', value: 1 }
+      - expr: count by (alertname, upstream) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - { labels: '{alertname="LinesideUpstreamProblem"}', value: 1 }
+      - expr: count by (alertname, upstream) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+
+  - name: two gateways use up one budget
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_upstream_budget_limit{upstream="hq", unit="tokens", instance="press:8080"}', values: 100x5 }
+      - { series: 'lineside_upstream_budget_limit{upstream="hq", unit="tokens", instance="weld:8080"}', values: 100x5 }
+      - { series: 'lineside_upstream_budget_used{upstream="hq", unit="tokens", instance="press:8080"}', values: 40 50x4 }
+      - { series: 'lineside_upstream_budget_used{upstream="hq", unit="tokens", instance="weld:8080"}', values: 40 45 50x3 }
+      - { series: 'lineside_diagnostics{severity="problem", about="budgets"}', values: _ _ 1x3 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30s
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="LinesideUpstreamBudgetLow"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="LinesideUpstreamBudgetLow"}', value: 1 }
+          - { labels: '{alertname="LinesideUpstreamProblem"}', value: 1 }

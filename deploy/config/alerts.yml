@@ -84,6 +84,34 @@ groups:
           summary: "A webhook keeps failing"
           description: "Which receiver, and why: lineside status"
 
+      - alert: LinesideUpstreamDown
+        expr: min by (upstream) (lineside_upstream_up) == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The upstream {{ $labels.upstream }} is down"
+          description: "From which gateway, and why: lineside upstreams"
+
+      # A rejected key, a spent budget, or a target that cannot stand in for its model.
+      - alert: LinesideUpstreamProblem
+        expr: |
+          max by (about, model) (lineside_diagnostics{about=~"budgets|routes"}) > 0
+            or (max by (about) (lineside_diagnostics{about="upstreams"}) > 0 unless on () lineside_upstream_up == 0)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "There is a problem with {{ $labels.about }}"
+          description: "Which one, and why: lineside upstreams"
+
+      - alert: LinesideUpstreamBudgetLow
+        expr: |
+          sum by (upstream, unit) (lineside_upstream_budget_used)
+            / max by (upstream, unit) (lineside_upstream_budget_limit) > 0.9
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of today's {{ $labels.unit }} for {{ $labels.upstream }} are used"
+          description: "The budget begins anew at midnight (UTC). Which routes use it: lineside upstreams"
+
       # Every problem of `lineside status`, also one that has no rule of its own.
       - alert: LinesideDegraded
         expr: max(lineside_degraded) == 1

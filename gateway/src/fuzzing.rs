@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::FutureExt;
 use lineside_gateway_api::{openai::EmbeddingsRequest, predict::PredictRequest, rerank::RerankRequest};
-use lineside_gateway_core::{inference::TaskRoute, route::RerankApi};
+use lineside_gateway_core::{inference::TaskRoute, route::RerankApi, upstream_report::CheckParams};
 use lineside_gateway_rpc::{
     jsonrpc::{Call, Document, Outcome},
     methods::{
@@ -87,7 +87,9 @@ fn dispatched(call: &Call<'_>) -> Outcome {
             let _: OfMember = params.read()?;
         }
         Method::TokensCreate => drop(params.read::<Invite>()?),
+        Method::UpstreamsCheck => drop(params.read::<CheckParams>()?),
         Method::ModelsList
+        | Method::UpstreamsList
         | Method::GatewayActivity
         | Method::GatewayWatch
         | Method::RequestsList

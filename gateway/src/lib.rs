@@ -34,7 +34,7 @@ pub use lineside_gateway_core::{
     proxies::{InvalidNetwork, Network},
     shared::Shared,
     tls::{WebTls, WebTlsError},
-    upstream,
+    upstream, upstream_report,
 };
 pub use lineside_gateway_jobs::{Jobs, JobsConfig};
 pub use lineside_gateway_rpc::{quic::GatewayRpc, services::Services};

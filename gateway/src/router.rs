@@ -366,8 +366,9 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
             let web = shard.shared.tls.as_ref().map(|tls| tls.left(shard.shared.clock.now()));
             let tries = (shard.cluster.tries(), shard.cluster.panic());
             let own = (shard.cluster.membership(), shard.cluster.trust());
-            let jobs = shard.services.jobs().map(|jobs| jobs.metrics()).unwrap_or_default();
-            let text = shard.shared.metrics.text((members, diagnostics), &models, tries, own, web, jobs);
+            let mut others = shard.services.jobs().map(|jobs| jobs.metrics()).unwrap_or_default();
+            metrics::register_upstreams(&mut others, crate::upstream_report::UpstreamReport::of(shard));
+            let text = shard.shared.metrics.text((members, diagnostics), &models, tries, own, web, others);
             if metrics::wants_plain(&head.headers) {
                 HttpResponse::text(StatusCode::OK, metrics::PLAIN, metrics::plain(&text))
             } else {

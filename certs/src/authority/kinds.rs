@@ -115,7 +115,7 @@ pub struct ApiKeyOrder {
 
 /// What an API key can be allowed. Those that a gateway allows together stand for each other: `models.list` and
 /// `models.get`, the three about the cluster, and cordoning a machine and taking that back.
-pub const API_KEY_METHODS: [&str; 16] = [
+pub const API_KEY_METHODS: [&str; 17] = [
     method::INFER,
     method::MODELS_LIST,
     method::MODELS_GET,
@@ -131,6 +131,7 @@ pub const API_KEY_METHODS: [&str; 16] = [
     method::MEMBER_DRAIN,
     gateway_method::TOKENS_CREATE,
     gateway_method::REQUESTS_GET,
+    method::UPSTREAMS_CHECK,
     API_KEY_PUSH,
 ];
 

@@ -103,6 +103,10 @@ pub mod method {
     pub const GATEWAY_USAGE: &str = "gateway.usage";
     /// A summary of the cluster: [`ClusterStatus`](super::ClusterStatus).
     pub const CLUSTER_STATUS: &str = "cluster.status";
+    /// The state and the counts of a gateway's upstreams and routes.
+    pub const UPSTREAMS_LIST: &str = "upstreams.list";
+    /// Has a gateway send a test request to the targets of its routes.
+    pub const UPSTREAMS_CHECK: &str = "upstreams.check";
     /// A new certificate for the caller, which it asks of a member with the authority's key:
     /// [`RenewParams`](crate::RenewParams) to [`Enrolled`](crate::Enrolled).
     pub const CERTS_RENEW: &str = "certs.renew";

@@ -23,12 +23,13 @@ pub const API_KEY_PATTERN_BYTES_MAX: usize = 128;
 
 /// Methods that a key has only where it names them: no `*` stands for them. A key that may do everything with models, or
 /// that was made before there were these, empties no machine and lets none in.
-pub const NAMED_METHODS: [&str; 6] = [
+pub const NAMED_METHODS: [&str; 7] = [
     method::MEMBER_CORDON,
     method::MEMBER_UNDRAIN,
     method::MEMBER_DRAIN,
     gateway_method::TOKENS_CREATE,
     gateway_method::REQUESTS_GET,
+    method::UPSTREAMS_CHECK,
     API_KEY_PUSH,
 ];
 

@@ -64,6 +64,8 @@ pub enum Permission {
     Invite,
     /// `requests.get`: see what others sent.
     Pictures,
+    /// `upstreams.check`: send test requests, which spend budget.
+    CheckUpstreams,
 }
 
 /// Who asks.
@@ -145,6 +147,7 @@ impl Permission {
             Self::Drain => &[method::MEMBER_DRAIN],
             Self::Invite => &[gateway_method::TOKENS_CREATE],
             Self::Pictures => &[gateway_method::REQUESTS_GET],
+            Self::CheckUpstreams => &[method::UPSTREAMS_CHECK],
         }
     }
 
@@ -164,14 +167,15 @@ impl Permission {
             | Self::Cordon
             | Self::Drain
             | Self::Invite
-            | Self::Pictures => false,
+            | Self::Pictures
+            | Self::CheckUpstreams => false,
         }
     }
 
     /// Whether it is an operator's: nobody has it whose key does not name it, whatever the settings open to others.
     const fn is_operators(self) -> bool {
         match self {
-            Self::Cordon | Self::Drain | Self::Invite | Self::Pictures => true,
+            Self::Cordon | Self::Drain | Self::Invite | Self::Pictures | Self::CheckUpstreams => true,
             Self::Infer
             | Self::Models
             | Self::Statistics

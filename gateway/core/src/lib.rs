@@ -40,6 +40,7 @@ pub mod shared;
 pub mod shared_memory;
 pub mod tls;
 pub mod trace;
+pub mod upstream_report;
 pub mod worker_pool;
 
 pub use lineside_gateway_upstream as upstream;

@@ -14,6 +14,7 @@ mod refused;
 mod requests;
 mod tries;
 mod trust;
+mod upstreams;
 
 use std::{
     sync::{Arc, atomic::AtomicI64},
@@ -35,6 +36,7 @@ pub use inferences::{Outcome, Pending, STEPS, Totals, longest};
 pub use plain::{CONTENT_TYPE as PLAIN, plain, wants_plain};
 pub(crate) use refused::Reason;
 pub use requests::RequestCounts;
+pub use upstreams::register_upstreams;
 
 use crate::{
     cluster::{MembershipReport, TrustReport},

@@ -14,6 +14,7 @@ use lineside_gateway_core::{
     auth::{Caller, Permission},
     gateway::Gateway,
     shared::Shared,
+    upstream_report::UpstreamReport,
 };
 use lineside_wire::{ActivityResult, EngineInfo, MembersResult, ModelInfo, Standing};
 use serde::Serialize;
@@ -59,6 +60,7 @@ pub(crate) struct Snapshot {
     diagnostics: Vec<ClusterDiagnostic>,
     models: Vec<ModelInfo>,
     activity: ActivityResult,
+    upstreams: UpstreamReport,
     /// The number of the latest request here.
     requests: u64,
     /// The parts for callers who may see every model.
@@ -66,6 +68,7 @@ pub(crate) struct Snapshot {
     all_diagnostics: Part,
     all_models: Part,
     all_activity: Part,
+    all_upstreams: Part,
 }
 
 /// A part of the news as JSON, and what tells it from the one before.
@@ -82,6 +85,7 @@ pub(crate) struct SentParts {
     diagnostics: u64,
     models: u64,
     activity: u64,
+    upstreams: u64,
     requests: u64,
     jobs: u64,
 }
@@ -103,6 +107,9 @@ pub(crate) struct News {
     models: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     activity: Option<Box<RawValue>>,
+    /// This gateway's upstreams and routes, as in `upstreams.list`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    upstreams: Option<Box<RawValue>>,
     /// Another number whenever `requests.list` has something new.
     #[serde(skip_serializing_if = "Option::is_none")]
     requests: Option<u64>,
@@ -225,6 +232,7 @@ impl Snapshot {
         let list = cluster.members();
         let diagnostics = cluster.diagnostics(list.clone(), at / 1000);
         let list = short_members(list);
+        let upstreams = UpstreamReport::of(shard);
         Self {
             at,
             all_members: members(list.clone()),
@@ -234,9 +242,21 @@ impl Snapshot {
             requests: shared.recent.latest(),
             all_models: Part::new(&models),
             all_activity: Part::new(&activity),
+            all_upstreams: Part::new(&upstreams),
+            upstreams,
             models,
             activity,
         }
+    }
+
+    /// The upstreams and routes that the caller may know of, unless they were sent last.
+    fn upstreams(&self, caller: &Caller, sent: &mut u64) -> Option<Box<RawValue>> {
+        if !caller.is_scoped() {
+            return self.all_upstreams.unless(sent);
+        }
+        let mut report = self.upstreams.clone();
+        report.restrict(|model| caller.sees_model(model));
+        Part::new(&report).unless(sent)
     }
 
     /// The news for one page.
@@ -277,6 +297,7 @@ impl Snapshot {
             diagnostics,
             models,
             activity,
+            upstreams: sees_cluster.then(|| self.upstreams(caller, &mut told.upstreams)).flatten(),
             requests: is_other(self.requests, &mut told.requests),
             jobs: is_other(self.activity.jobs, &mut told.jobs),
         }
@@ -347,6 +368,8 @@ mod tests {
             requests: 7,
             all_models: Part::new(&models),
             all_activity: Part::new(&calls),
+            all_upstreams: Part::new(&UpstreamReport::default()),
+            upstreams: UpstreamReport::default(),
             models,
             activity: ActivityResult::default(),
         }
@@ -362,6 +385,7 @@ mod tests {
         assert!(first.may.is_some() && first.members.is_some() && first.models.is_some());
         let second = snapshot(2).news(&shared, &caller, &mut told);
         assert!(second.may.is_none() && second.members.is_none() && second.models.is_none());
+        assert!(first.upstreams.is_some() && second.upstreams.is_none());
         assert_eq!((first.requests, second.requests), (Some(7), None));
         assert_eq!(second.activity.expect("new calls").get(), "2");
     }

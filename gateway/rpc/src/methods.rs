@@ -6,6 +6,7 @@ pub mod generation;
 pub mod json;
 pub mod table;
 mod tasks;
+mod upstreams;
 
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ use lineside_gateway_core::{
     models,
     recent::{KeptImage, Record},
     route::Route,
-    shared::{Shared, in_time},
+    shared::{Shared, in_time, shorter},
+    upstream_report::{CHECK_TIMEOUT, CheckParams, CheckResult, UpstreamReport},
 };
 use lineside_gateway_jobs::rpc::JobCall;
 use lineside_wire::{
@@ -73,6 +75,7 @@ pub enum Query {
     ClusterStatus,
     Health,
     Activity,
+    Upstreams,
     /// Those with a greater number.
     Requests(u64),
 }
@@ -86,6 +89,7 @@ pub enum Work {
     ModelsGet(ModelParams),
     Change(Change, ChangeParams),
     Statistics(StatisticsParams),
+    CheckUpstreams(CheckParams),
 }
 
 /// A result, in the form that it has on every wire.
@@ -101,6 +105,8 @@ pub enum RpcResult {
     Statistics(StatisticsResult),
     Jobs(serde_json::Value),
     Activity(ActivityResult),
+    Upstreams(UpstreamReport),
+    Checks(CheckResult),
     Requests(RequestsResult),
     Kept(KeptRequest),
     Invitation(Invitation),
@@ -168,6 +174,11 @@ impl RpcResult {
                 }
             }
             Self::Members(list) => caller.redact_members(list),
+            Self::Upstreams(report) if caller.is_scoped() => {
+                report.restrict(|model| caller.sees_model(model));
+            }
+            // The caller may know of all models.
+            Self::Upstreams(_) | Self::Checks(_) => {}
             // Of one model, which was checked when the call was read, or without any model's name.
             Self::Model(_)
             | Self::Status(_)
@@ -219,6 +230,12 @@ pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -
         }
         Method::ClusterWatch | Method::GatewayWatch | Method::JobsSubscribe => (RpcCall::Watch, None),
         Method::GatewayActivity => (RpcCall::Query(Query::Activity), None),
+        Method::UpstreamsList => (RpcCall::Query(Query::Upstreams), None),
+        Method::UpstreamsCheck => {
+            may(shared, caller, row, None)?;
+            upstreams::may_check(caller)?;
+            return Ok(RpcCall::Work(Work::CheckUpstreams(params.read()?)));
+        }
         Method::RequestsList => {
             let After { after } = params.read()?;
             (RpcCall::Query(Query::Requests(after)), None)
@@ -259,6 +276,7 @@ pub(crate) fn answer_query(shard: &Shard, query: &Query) -> RpcResult {
         Query::ClusterStatus => RpcResult::Status(cluster.status()),
         Query::Health => RpcResult::Health(health(shared.ready(cluster))),
         Query::Activity => RpcResult::Activity(feed::own_activity(&shard.services)),
+        Query::Upstreams => RpcResult::Upstreams(UpstreamReport::of(shard)),
         Query::Requests(after) => {
             let (requests, errors) = shared.recent.show(*after);
             RpcResult::Requests(RequestsResult { requests, errors })
@@ -266,7 +284,7 @@ pub(crate) fn answer_query(shard: &Shard, query: &Query) -> RpcResult {
     }
 }
 
-/// Asks the nodes.
+/// Asks the nodes, or the upstreams.
 ///
 /// # Errors
 /// The cluster refuses it, cannot, or does not in time; or there is no such model.
@@ -291,6 +309,9 @@ pub async fn work(gateway: &Gateway, work: Work, deadline: Instant) -> Result<Rp
         Work::Statistics(params) => {
             in_time(deadline, cluster.statistics(params, deadline)).await.map(RpcResult::Statistics)
         }
+        Work::CheckUpstreams(params) => {
+            upstreams::check(gateway, params, deadline).await.map(RpcResult::Checks)
+        }
     }
 }
 
@@ -299,6 +320,7 @@ impl Work {
     pub fn deadline(&self, shared: &Shared, arrived: Instant, timeout: Option<Duration>) -> Instant {
         match self {
             Self::Change(..) => shared.change_deadline(arrived, timeout),
+            Self::CheckUpstreams(_) => shared.deadline(arrived, shorter(timeout, Some(CHECK_TIMEOUT))),
             Self::ModelsGet(_) | Self::Statistics(_) | Self::Order(..) | Self::Invite(..) => {
                 shared.deadline(arrived, timeout)
             }

@@ -11,6 +11,8 @@ use lineside_gateway_core::{
     inference::{Envelope, GenerationRequest, Inference, InferenceError, Inferred, TensorRequest},
     request_log::LoggedRequest,
     route,
+ shared::Shared,
+ upstream_report::UpstreamReport,
 };
 use lineside_gateway_jobs as jobs;
 use lineside_gateway_jobs::rpc::JobCall;
@@ -54,8 +56,13 @@ impl GatewayRpc {
 
     /// The gateway's settings, keys and limits.
     #[must_use]
-    pub fn shared(&self) -> &lineside_gateway_core::shared::Shared {
+    pub fn shared(&self) -> &Shared {
         &self.shard.shared
+    }
+
+    /// Returns the current state of the gateway's upstreams and routes.
+    pub fn upstreams(&self) -> UpstreamReport {
+        UpstreamReport::of(&self.shard)
     }
 
     /// Answers for the jobs that are kept here.
@@ -144,15 +151,14 @@ impl GatewayRpc {
 
     fn work(&self, call: Incoming, caller: &Caller, work: Work) -> Served {
         let gateway = Arc::clone(&self.shard.gateway);
-        let shared = Arc::clone(&self.shard.shared);
         let client = caller.charged;
         Served::Later(Box::pin(async move {
-            let _permit = match shared.enter(client) {
+            let _permit = match gateway.shared.enter(client) {
                 Ok(place) => place,
                 Err(fault) => return call.reply.fail(&fault, None),
             };
             let left = call.deadline.map(|deadline| deadline - call.arrived);
-            let deadline = work.deadline(&shared, call.arrived, left);
+            let deadline = work.deadline(&gateway.shared, call.arrived, left);
             finish(call, methods::work(&gateway, work, deadline).await);
         }))
     }

@@ -45,6 +45,8 @@ pub(crate) fn calls() -> Vec<(&'static str, Value)> {
         ("cluster.watch", json!({})),
         ("gateway.activity", json!({})),
         ("gateway.watch", json!({})),
+        ("upstreams.list", json!({})),
+        ("upstreams.check", json!({})),
         ("requests.list", json!({})),
         ("requests.get", json!({"id": PICTURE})),
         ("member.cordon", json!({"node": PRESS})),

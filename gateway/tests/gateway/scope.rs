@@ -162,8 +162,8 @@ impl TestGateway {
         let jobs = jobs::take_without_running(&gate);
 
         let office = Office::new();
-        let methods =
-            "* repository.push requests.get member.cordon member.undrain member.drain tokens.create";
+        let methods = "* repository.push requests.get member.cordon member.undrain member.drain tokens.create \
+                       upstreams.check";
         let key = |name, models: &[&str]| {
             let models = models.iter().map(ToString::to_string).collect();
             let methods = methods.split(' ').map(str::to_owned).collect();
@@ -330,7 +330,8 @@ async fn no_method_shows_a_scoped_key_another_model() {
             for response in [over_http, gateway.call(&gateway.scoped, method, &params).await] {
                 assert!(!names_hidden_model(&response.to_string(), model), "{method}: {response}");
                 let is_denied = response["error"]["data"]["name"] == "PERMISSION_DENIED";
-                assert_eq!(is_denied, model == Some(FOREIGN), "{method}: {response}");
+                let runs_foreign = model == Some(FOREIGN) || method == "upstreams.check";
+                assert_eq!(is_denied, runs_foreign, "{method}: {response}");
                 assert!(foreign_id.is_none() || response["result"].is_null(), "{method}: {response}");
             }
         }

@@ -3,13 +3,15 @@
 //! ```text
 //! roster ──► survey ─┬─► versions ──────┐
 //! request counters ──┴─► rejections ────┼─► diagnostics ─► gossip ─► Roster::diagnostics ─► status, web UI, metrics
-//! job store, webhooks ─► waiting_jobs ──┘
+//! job store, webhooks ─► waiting_jobs ──┤
+//! upstreams and routes ► upstreams ─────┘
 //! ```
 //!
 //! This file is the driver; the modules are pure.
 
 mod rejections;
 mod survey;
+mod upstreams;
 mod versions;
 mod waiting_jobs;
 
@@ -17,8 +19,8 @@ use std::{sync::Arc, time::Duration};
 
 use lineside_client::subject;
 use lineside_discovery::Discovery;
-use lineside_gateway::Services;
-use lineside_wire::{Diagnostic, Severity};
+use lineside_gateway::{Services, upstream_report::UpstreamReport};
+use lineside_wire::{Diagnostic, Severity, problem};
 use tokio::time::{Instant, sleep};
 
 use super::{local_member::LocalMember, state::ClusterState};
@@ -33,6 +35,9 @@ const MODELS_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval of the checks of jobs, each of which is a query of their store.
 const JOBS_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Interval of the checks of upstreams. They send nothing, but each change of a message is gossiped.
+const UPSTREAMS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The parts of a member that the checks read and report to.
 pub(crate) struct HealthMonitor {
     pub(crate) local: Arc<LocalMember>,
@@ -40,13 +45,15 @@ pub(crate) struct HealthMonitor {
     pub(crate) cluster_state: Arc<ClusterState>,
     /// The gateway, where there is one.
     pub(crate) gateway: Option<Arc<Services>>,
+    /// Reads the state of the gateway's upstreams and routes.
+    pub(crate) upstreams: Box<dyn Fn() -> UpstreamReport + Send + Sync>,
 }
 
 impl HealthMonitor {
     /// Keeps this member's diagnostics up to date, until it is aborted.
     pub(crate) async fn run(self) -> &'static str {
-        // Two loops: a job store whose disk hangs must not stop the checks of models.
-        tokio::join!(self.check_models(), self.check_jobs());
+        // Separate loops: a job store whose disk hangs must not stop the checks of models.
+        tokio::join!(self.check_models(), self.check_jobs(), self.check_upstreams());
         "the health monitor"
     }
 
@@ -87,14 +94,28 @@ impl HealthMonitor {
             });
             self.publish(subject::WEBHOOKS, webhooks.collect());
             // The runner logs a store that fails; the last result stays.
-            let Ok(wanted) = jobs.waiting_models().await else { continue };
-            let models = gateway.shared.routing.models(self.cluster_state.roster().shared_models());
-            self.publish(subject::WAITING_JOBS, waiting.check(&wanted, &models, Instant::now()));
+            let Ok(mut wanted) = jobs.waiting_models().await else { continue };
+            // Such jobs wait for their turn at a target, or for an upstream whose problem is reported already.
+            let report = (self.upstreams)();
+            wanted.retain(|model| !upstreams::covers_missing(&report, model));
+            let roster = self.cluster_state.roster();
+            self.publish(subject::WAITING_JOBS, waiting.check(&wanted, roster.models(), Instant::now()));
+        }
+    }
+
+    async fn check_upstreams(&self) {
+        while self.gateway.is_some() {
+            sleep(UPSTREAMS_INTERVAL).await;
+            for (about, problems) in upstreams::problems(&(self.upstreams)()) {
+                self.publish(about, problems);
+            }
         }
     }
 
     fn publish(&self, about: &str, mut diagnostics: Vec<Diagnostic>) {
         diagnostics.sort();
+        // As they are stored, or too long a list would never compare equal.
+        diagnostics.truncate(problem::DIAGNOSTICS_PER_SUBJECT_MAX);
         // The usual case, without the copy of the whole state that a change takes.
         if self.local.state().diagnostics.iter().filter(|own| own.about == about).eq(&diagnostics) {
             return;

@@ -131,11 +131,15 @@ impl RunningMember {
             engine,
         };
         self.background.spawn(problems.tell(Arc::clone(&self.local), self.discovery.clone()));
+        let service = Arc::clone(&self.service);
         let monitor = HealthMonitor {
             local: Arc::clone(&self.local),
             discovery: self.discovery.clone(),
             cluster_state: Arc::clone(&self.cluster_state),
             gateway: self.services.clone(),
+            upstreams: Box::new(move || {
+                service.gateway.get().map_or_else(Default::default, |rpc| rpc.upstreams())
+            }),
         };
         self.background.spawn(monitor.run());
         let watch = AddressWatch {

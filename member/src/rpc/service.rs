@@ -9,7 +9,8 @@
 //! it calls nodes only, and those answer or refuse. What a gateway asks of all nodes at once it never takes from a member:
 //! a gateway by itself may be among those that are asked.
 //!
-//! What begins with `jobs.` is the gateway's for every caller: jobs are kept there. So is `gateway.activity`.
+//! What begins with `jobs.` is the gateway's for every caller: jobs are kept there. So are `gateway.activity` and
+//! `upstreams.*`.
 //! `jobs.engine.connect` alone is the member's, which may keep copies of jobs without a gateway.
 //!
 //! `ping`, `member.state`, `trust.get`, `log`, `cluster.watch`, `models.rollout` and the methods by which models are copied are
@@ -117,7 +118,10 @@ impl Service for MemberService {
             },
             method::GATEWAY_USAGE => crate::gateway::cluster_limits::serve(self.gateway.get(), call),
             method::MODELS_ROLLOUT => self.by_own_node(call),
-            method::GATEWAY_ACTIVITY => match self.gateway.get() {
+            method::GATEWAY_ACTIVITY | method::UPSTREAMS_LIST | method::UPSTREAMS_CHECK => match self
+                .gateway
+                .get()
+            {
                 Some(gateway) => self.by_gateway(gateway, call),
                 None => refuse(call, &Fault::new(FaultCode::MethodNotFound, "this member has no gateway")),
             },

@@ -241,6 +241,7 @@ fn every_permission_goes_by_methods_that_a_key_can_be_allowed() {
         Permission::Drain,
         Permission::Invite,
         Permission::Pictures,
+        Permission::CheckUpstreams,
     ];
     let mut methods: Vec<_> = all.iter().flat_map(|one| one.methods()).copied().collect();
     let mut allowed = lineside_certs::API_KEY_METHODS.to_vec();

@@ -1,11 +1,12 @@
 //! JSON Schemas of params and results. A test at the real gateway compares them with what comes.
 
+use lineside_gateway_core::upstream_report::state;
 use serde_json::{Value, json};
 
 /// All of them, by the names that the table of methods uses.
 pub(super) fn all() -> Value {
     let mut all = values();
-    for more in [tensors(), texts(), tasks(), models(), statistics(), cluster(), gateway()] {
+    for more in [tensors(), texts(), tasks(), models(), statistics(), cluster(), gateway(), upstreams()] {
         let (Value::Object(all), Value::Object(more)) = (&mut all, more) else {
             unreachable!("both are objects");
         };
@@ -101,7 +102,7 @@ fn texts() -> Value {
         })),
         "GeneratedText": object(&["model", "finish_reason", "usage"], &json!({
             "model": schema("ModelName"), "text": schema("Text"), "usage": schema("TextUsage"),
-            "tool_calls": list("ToolCall"),
+            "tool_calls": list("ToolCall"), "source": schema("Text"), "reason": schema("Text"),
             "finish_reason": {"type": "string", "enum": ["stop", "length", "tool_calls"]},
             "items": {"$ref": schema("Count")["$ref"], "description": "Replaces `text` when the generation \
                 is streamed."},
@@ -269,6 +270,7 @@ fn gateway() -> Value {
                 "node": schema("NodeId"), "attempts": schema("Count"), "queue_us": schema("Count"),
                 "run_us": schema("Count"), "total_us": schema("Count"), "status": schema("Count"),
                 "code": schema("Text"), "message": schema("Text"), "kept": schema("Flag"),
+                "source": schema("Text"), "reason": schema("Text"), "unsure": schema("Flag"), "job": schema("Text"),
             }),
         ),
         "RequestsResult": object(&["requests", "errors"], &json!({
@@ -282,5 +284,39 @@ fn gateway() -> Value {
             "line": schema("Text"), "id": schema("Text"), "expires": schema("Count"),
         })),
         "Done": {"type": "object"},
+    })
+}
+
+fn upstreams() -> Value {
+    let (text, count) = (|| schema("Text"), || schema("Count"));
+    let counts = || json!({"type": "object", "additionalProperties": count()});
+    json!({
+        "UpstreamReport": object(&["upstreams", "routes"], &json!({
+            "upstreams": list("Upstream"), "routes": list("Route"),
+        })),
+        "Upstream": object(
+            &["name", "protocol", "state", "in_flight", "results", "sent_bytes", "tokens", "budgets"],
+            &json!({
+                "name": text(), "protocol": text(), "state": {"type": "string", "enum": state::ALL},
+                "in_flight": count(), "latency_us": count(), "results": counts(), "sent_bytes": count(),
+                "tokens": count(), "budgets": list("Budget"), "problem": text(), "budget_problem": text(),
+            }),
+        ),
+        "Budget": object(&["unit", "limit", "used", "left"], &json!({
+            "unit": {"type": "string", "enum": ["requests", "bytes", "tokens"]},
+            "limit": count(), "used": count(), "left": count(),
+        })),
+        "Route": object(&["model", "requests", "targets"], &json!({
+            "model": schema("ModelName"), "requests": count(), "targets": list("Target"),
+        })),
+        "Target": object(&["name", "when", "responses", "failures", "comparisons", "disagreements"], &json!({
+            "name": text(), "upstream": text(), "when": list("Text"), "responses": counts(), "failures": count(),
+            "comparisons": count(), "disagreements": count(), "problem": text(),
+        })),
+        "CheckResult": object(&["checks"], &json!({"checks": list("TargetCheck")})),
+        "TargetCheck": object(&["model", "target", "ok", "took_us", "message"], &json!({
+            "model": schema("ModelName"), "target": text(), "ok": schema("Flag"), "took_us": count(),
+            "message": text(),
+        })),
     })
 }

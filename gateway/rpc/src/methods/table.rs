@@ -35,6 +35,8 @@ pub enum Method {
     ClusterWatch,
     GatewayActivity,
     GatewayWatch,
+    UpstreamsList,
+    UpstreamsCheck,
     RequestsList,
     RequestsGet,
     /// Over QUIC the member itself takes orders, from administrators.
@@ -416,6 +418,22 @@ pub(crate) const TABLE: &[Row] = &[
              scope. Unchanged parts are omitted.",
         )
     },
+    row(
+        Method::UpstreamsList,
+        method::UPSTREAMS_LIST,
+        Some(Permission::Cluster),
+        &[],
+        "UpstreamReport",
+        "Lists this gateway's upstreams and routes, with their states, counts and budgets.",
+    ),
+    row(
+        Method::UpstreamsCheck,
+        method::UPSTREAMS_CHECK,
+        Some(Permission::CheckUpstreams),
+        &[optional("upstream", "Text", "Only the targets at this upstream; default: all.")],
+        "CheckResult",
+        "Sends a test request to each target of this gateway's routes; it counts against budgets.",
+    ),
     Row {
         wires: JSON,
         ..row(
