@@ -29,7 +29,7 @@ macro_rules! files {
 }
 
 /// Each file with its name and type. The first is the page itself, at `/`.
-const FILES: [(&str, &str, &str); 28] = files![
+const FILES: [(&str, &str, &str); 29] = files![
     "index.html": HTML,
     "page.css": STYLE,
     "icon.svg": IMAGE,
@@ -58,6 +58,7 @@ const FILES: [(&str, &str, &str); 28] = files![
     "snippets.js": SCRIPT,
     "requests.js": SCRIPT,
     "jobs.js": SCRIPT,
+    "upstreams.js": SCRIPT,
 ];
 
 /// A file as it is sent.

@@ -221,6 +221,26 @@ const en = {
   ahead: (/** @type {number} */ n) => `${n} ahead`,
   missing: (/** @type {string} */ names) => `Offline, so not listed: ${names}`,
   noJobsHere: "This gateway accepts no jobs.",
+
+  // Upstreams.
+  upstreams: "Upstreams",
+  upstream: "Upstream",
+  upstreamsWhy: "On this gateway since its start. Budgets are per day (UTC), and their limits are for the whole cluster.",
+  noUpstreams: "This gateway has no upstreams or routes.",
+  upstreamTrouble: "An upstream needs attention",
+  state: "State",
+  unused: "not used yet",
+  budgetSpent: "budget spent",
+  latency: "Latency",
+  failures: "Failed",
+  budget: "Budget today",
+  unitRequests: "requests",
+  unitTokens: "tokens",
+  routes: "Routes",
+  target: "Target",
+  when: "When",
+  answered: "Answered",
+  disagreed: "Disagreed with the edge",
 };
 
 /** @typedef {typeof en} Texts */

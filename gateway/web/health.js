@@ -147,6 +147,7 @@ function heading({ about, member, model }, t) {
   if (model && about === "requests") return t.modelRejects(model);
   if (model && about === "versions") return t.versionsDiffer(model);
   if (model && about === "loading") return `${model}: ${t.loading}`;
+  if (about === "upstreams" || about === "budgets") return t.upstreamTrouble;
   const name = model ?? member;
   return name ? t.memberTrouble(name) : t.degraded;
 }

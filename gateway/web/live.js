@@ -14,11 +14,18 @@
  *   p99_us: number, verdicts?: Record<string, number>}} Activity
  * @typedef {{number: number, id: string, at: number, route: string, model?: string, node?: string, attempts: number,
  *   queue_us: number, run_us: number, total_us: number, status: number, code?: string, message?: string,
- *   kept?: boolean}} Request
+ *   kept?: boolean, source?: string, reason?: string}} Request
+ * @typedef {{unit: string, limit: number, used: number}} Budget
+ * @typedef {{name: string, protocol: string, state: string, latency_us?: number, results: Record<string, number>,
+ *   budgets: Budget[], problem?: string, budget_problem?: string}} Upstream
+ * @typedef {{name: string, when: string[], responses: Record<string, number>, failures: number, comparisons: number,
+ *   disagreements: number, problem?: string}} Target
+ * @typedef {{model: string, requests: number, targets: Target[]}} Route
  * @typedef {{cluster: string, answered_by: string, members: Row[]}} Members
  * @typedef {{severity: string, about: string, member?: string, model?: string, message: string}} Diagnostic
  * @typedef {{at: number, membersAt: number, may: string[], members: Members | null, models: Model[],
- *   activity: Record<string, Activity>, diagnostics: Diagnostic[], requests: number, jobs: number}} News
+ *   activity: Record<string, Activity>, diagnostics: Diagnostic[], requests: number, jobs: number,
+ *   upstreams: {upstreams: Upstream[], routes: Route[]}}} News
  */
 
 /** An answer that says why there is none. */
@@ -52,7 +59,7 @@ export const news = nothingYet();
 /** @returns {News} */
 function nothingYet() {
   // Without a prototype: a model may have the name of what every other object has, such as `constructor`.
-  return { at: 0, membersAt: 0, may: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0 };
+  return { at: 0, membersAt: 0, may: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0, upstreams: { upstreams: [], routes: [] } };
 }
 
 /** How the connection is. */

@@ -10,15 +10,17 @@ import * as models from "./models.js";
 import * as nowView from "./now.js";
 import { command } from "./parts.js";
 import * as requests from "./requests.js";
+import * as upstreams from "./upstreams.js";
 import { exact, t } from "./words.js";
 
-/** @type {Record<string, {title: string, view: (rest: string) => import("./dom.js").Child}>} */
+/** @type {Record<string, {title: string, view: (rest: string) => import("./dom.js").Child, isListed?: () => boolean}>} */
 const VIEWS = {
   now: { title: t.now, view: () => nowView.view(false) },
   machines: { title: t.machines, view: machines.view },
   models: { title: t.models, view: models.view },
   requests: { title: t.requests, view: requests.view },
   jobs: { title: t.jobs, view: jobs.view },
+  upstreams: { title: t.upstreams, view: upstreams.view, isListed: upstreams.exist },
 };
 
 /** The view for a display above the line: what `now` shows, as large as it goes. */
@@ -66,12 +68,13 @@ function draw() {
 /** @param {string} current */
 function top(current) {
   const ailing = news.members?.members.filter((row) => ["warn", "bad"].includes(machineState(row).level)).length ?? 0;
+  const listed = Object.entries(VIEWS).filter(([, { isListed }]) => isListed?.() ?? true);
   return [
     h("a", { class: "brand", href: "#now" }, brand(), "Lineside"),
     h(
       "nav",
       { "aria-label": t.pages },
-      ...Object.entries(VIEWS).map(([name, { title }]) =>
+      ...listed.map(([name, { title }]) =>
         h(
           "a",
           { href: `#${name}`, "aria-current": name === current && "page" },

@@ -105,13 +105,15 @@ function table(label, requests) {
 
 /** @param {import("./live.js").Request} request @param {string[]} heads */
 function row(request, heads) {
-  const { number, at, model, route, node, attempts, queue_us, run_us, total_us, status, code } = request;
+  const { number, at, model, route, node, attempts, queue_us, run_us, total_us, status, code, source, reason } = request;
   const name = news.members?.members.find((one) => one.node === node)?.name;
+  // UPSTREAM/MODEL ran on no machine of this cluster. A local target has both a source and a machine.
+  const answeredBy = [source !== "edge" && source, !source?.includes("/") && name].filter(Boolean);
   const isGood = status < 400;
   const cells = [
     h("button", { class: "link", "aria-expanded": String(opened.number === number), onclick: () => open(request) }, exact(at)),
     model ?? route,
-    name ?? "–",
+    [answeredBy.join(" · ") || "–", reason && h("small", null, ` (${reason})`)],
     [shape(isGood ? "good" : "bad"), " ", isGood ? t.succeeded : code ?? status],
     attempts || "–",
     run_us > 0 ? duration(queue_us) : "–",

@@ -13,7 +13,7 @@ const modules = createRequire(join(ROOT, "target/page-modules/package.json"));
 const { chromium } = modules("playwright-core");
 const AXE = modules.resolve("axe-core/axe.min.js");
 
-const VIEWS = ["now", "machines", "models", "models/add", "models/marks", "models/table-classes", "requests", "jobs"];
+const VIEWS = ["now", "machines", "models", "models/add", "models/marks", "models/table-classes", "requests", "jobs", "upstreams"];
 
 const browserPath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
 // Without these it looks for the hosts of its makers.
@@ -431,6 +431,45 @@ test("an update after which images are rejected shows, until it is taken back", 
   }
   await until("they are gone", async () => (await inspect()) && !(await heading.isVisible()));
   await wall.close();
+});
+
+test("a gateway with a route shows its upstream, who answered, and when the upstream is down", async () => {
+  assert.equal(await page.getByRole("navigation").getByRole("link", { name: "Upstreams" }).count(), 0);
+  const [hq, edge] = ["hq", "edge"].map((name) => new Cluster(join(OUT, name)));
+  try {
+    await hq.start("press");
+    await hq.settle();
+    const settings = join(edge.home, "lineside.toml");
+    const upstream = `[[upstreams]]\nname = "hq"\nurls = ["${hq.http("press")}"]\nprotocol = "lineside"\nrequests_per_day = 1000\n`;
+    const route = '[[routes]]\nmodel = "remote-add"\n[[routes.targets]]\nupstream = "hq"\nmodel = "add"\nwhen = ["missing"]\n';
+    writeFileSync(settings, upstream + route);
+    await edge.start("press", ["up", "--config", settings]);
+    const inputs = ["a", "b"].map((name) => ({ name, datatype: "FP32", shape: [1], data: [1] }));
+    const add = async () => (await edge.call("infer", { model: "remote-add", inputs })).result;
+    await until("the upstream answers", add);
+    assert.match(edge.run("upstreams"), /^hq +press +lineside +up /m);
+    assert.match(edge.run("upstreams", "--check", "hq"), /^press +remote-add +hq\/add +ok /m);
+
+    const tab = await open(`${edge.http("press")}/`);
+    await tab.getByRole("navigation").getByRole("link", { name: "Upstreams" }).click();
+    const upstreams = tab.getByRole("table", { name: "Upstreams" });
+    await upstreams.getByRole("row", { name: /healthy.*1,000 requests/ }).waitFor();
+    await tab.getByRole("table", { name: "Routes" }).getByRole("row", { name: /remote-add.*hq\/add.*missing/ }).waitFor();
+    await shot(tab, "upstreams");
+    await go(tab, "requests");
+    await tab.getByText("hq/add (missing)").first().waitFor();
+
+    hq.close();
+    await go(tab, "upstreams");
+    await until("the upstream is down", async () => !(await add()) && upstreams.locator(".state.bad", { hasText: "down" }).isVisible());
+    assert.throws(() => edge.run("upstreams", "--check"), { status: 1 });
+    await go(tab, "now");
+    await tab.getByRole("heading", { name: "An upstream needs attention" }).waitFor();
+    await tab.context().close();
+  } finally {
+    hq.close();
+    edge.close();
+  }
 });
 
 test("the dashboard and the alerts ask for metrics that there are", async () => {
