@@ -1,4 +1,4 @@
-//! `lineside torture` and `lineside bench ladder` with the debug binary, short and gentle.
+//! `lineside demo`, `lineside torture` and `lineside bench ladder` with the debug binary, short and gentle.
 
 use std::{
     process::{Command, Output},
@@ -20,6 +20,15 @@ fn report(output: &Output) -> Value {
     let stderr = String::from_utf8_lossy(&output.stderr);
     let stdout = String::from_utf8_lossy(&output.stdout);
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}\n{stdout}\n{stderr}"))
+}
+
+#[test]
+fn the_demo_overflows_to_a_second_site() {
+    let output = lineside(&["demo", "--exit", "--seconds", "3", "--json"]);
+    let report = report(&output);
+    assert!(output.status.success(), "{report:#}\n{}", String::from_utf8_lossy(&output.stderr));
+    let count = |source: &str| report["overflow"]["sources"][source].as_u64().expect(source);
+    assert_eq!(report["overflow"]["requests"], count("edge") + count("hq/slow-add"), "{report:#}");
 }
 
 #[test]

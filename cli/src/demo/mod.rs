@@ -3,13 +3,14 @@
 //! ```text
 //!  demo ──starts──> press, weld, paint (nodes), gateway     formation: how they find each other
 //!    └─ load ──HTTP and QUIC──> gateway ──> nodes            schedule: when weld is killed and started again
-//!         └─> tally ──> report
+//!         └─> tally ──> report                             overflow: a second site answers what is too much
 //! ```
 
 mod formation;
 mod home;
 mod http;
 mod load;
+mod overflow;
 mod report;
 mod samples;
 mod schedule;
@@ -34,6 +35,7 @@ use crate::{
 use formation::Discovery;
 use home::{GATEWAY, NODES, PLAN};
 use load::Load;
+use overflow::Overflow;
 use report::{Loss, Node, Places, Report};
 use schedule::Schedule;
 
@@ -69,8 +71,13 @@ pub(crate) fn run(options: &Options) -> Outcome {
     check_free(options.http)?;
     let mut progress = Progress::start(false);
     let programs = lab::programs(options.onnxruntime.as_deref(), &mut progress)?;
-    lineside_lab::run("the demo", PLAN, programs, progress, async |stage| {
+    lineside_lab::run("the demo", PLAN, programs.clone(), progress, async |stage| {
         let Stage { cluster, stop, progress } = stage;
+        progress.step("starting a second site");
+        let _site = tokio::select! {
+            site = Box::pin(overflow::start_site(cluster.home(), programs)) => site?,
+            () = stop.asked() => return Err(broken_off("the demo").into()),
+        };
         let outcome = tokio::select! {
             outcome = Box::pin(show(cluster, options, progress)) => outcome,
             () = stop.asked() => Err(broken_off("the demo").into()),
@@ -109,7 +116,9 @@ async fn show(cluster: &mut LocalCluster, options: &Options, progress: &mut Prog
     let traffic = start.elapsed();
     let tally = load.finish().await;
     client.close().await;
-    let report = report(cluster, options, discovery, loss, traffic, tally).await?;
+    let mut report = report(cluster, options, discovery, loss, traffic, tally).await?;
+    progress.stage("sending more requests at once than the nodes accept: a second site takes the rest");
+    report.overflow = overflow::run(http).await;
     if options.json {
         output::json(&report.json())?;
     } else {
@@ -198,7 +207,7 @@ async fn report(
     let places =
         Places { program, http, gateway, client: home.client(), logs: home.logs(), ends: options.exit };
     let nodes = NODES.into_iter().filter_map(node).collect();
-    Ok(Report { tally, members, nodes, discovery, loss, traffic, places })
+    Ok(Report { tally, members, nodes, discovery, loss, traffic, overflow: Overflow::default(), places })
 }
 
 /// Lets the cluster run until a signal; says when a member has ended, as one that is killed by hand.

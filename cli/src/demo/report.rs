@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::{
     formation::Discovery,
+    overflow::Overflow,
     tally::{Protocol, Tally, Way},
 };
 use crate::output::{Table, percent, time_us};
@@ -30,6 +31,7 @@ pub(super) struct Report {
     pub(super) loss: Loss,
     /// How long there was traffic.
     pub(super) traffic: Duration,
+    pub(super) overflow: Overflow,
     /// What to call.
     pub(super) places: Places,
 }
@@ -89,6 +91,7 @@ struct Object<'a> {
     http: String,
     gateway: SocketAddr,
     reasons: &'a [String],
+    overflow: &'a Overflow,
 }
 
 #[derive(Serialize)]
@@ -114,7 +117,7 @@ struct Model {
 impl Report {
     /// Whether every request has the right answer.
     pub(super) fn is_clean(&self) -> bool {
-        self.tally.is_clean() && self.tally.answers() > 0
+        self.tally.is_clean() && self.tally.answers() > 0 && self.overflow.is_clean()
     }
 
     pub(super) fn json(&self) -> serde_json::Value {
@@ -142,6 +145,7 @@ impl Report {
             http: format!("http://{}", self.places.http),
             gateway: self.places.gateway,
             reasons,
+            overflow: &self.overflow,
         };
         serde_json::to_value(object).expect("numbers, texts and maps of them")
     }
@@ -239,7 +243,11 @@ impl Report {
         let Loss { node, away, back_after } = &self.loss;
         let away = away.as_secs_f64();
         let back_after = back_after.as_secs_f64();
-        let told = if self.is_clean() { "nothing was lost" } else { "THIS IS NOT AS IT SHOULD BE" };
+        let told = if self.tally.is_clean() && answers > 0 {
+            "nothing was lost"
+        } else {
+            "THIS IS NOT AS IT SHOULD BE"
+        };
         let _infallible = writeln!(
             text,
             "{told}: {node} was killed, was away for {away:.1} s and responded again {back_after:.1} s after \
@@ -257,7 +265,7 @@ impl fmt::Display for Report {
         let models = self.model_table();
         let nodes = self.node_table();
         let ways = self.way_table();
-        write!(f, "\n{models}\n{nodes}\n{ways}\n{}\n{}", self.verdict(), self.places)
+        write!(f, "\n{models}\n{nodes}\n{ways}\n{}{}\n{}", self.verdict(), self.overflow, self.places)
     }
 }
 
@@ -278,6 +286,7 @@ impl fmt::Display for Places {
         writeln!(f, "  curl http://{http}/v2/models/add/infer -d '{body}'")?;
         writeln!(f, "  {program} members {access}")?;
         writeln!(f, "  {program} models {access}")?;
+        writeln!(f, "  {program} upstreams {access}")?;
         writeln!(f, "  tail -f {}/*.log", quoted(&self.logs))?;
         writeln!(f, "For a permanent cluster that other computers can reach: {program} up")
     }
@@ -347,6 +356,11 @@ mod tests {
                 back_after: Duration::from_millis(2_100),
             },
             traffic: Duration::from_secs(8),
+            overflow: Overflow {
+                requests: 16,
+                sources: [("edge".to_owned(), 6), ("hq/slow-add".to_owned(), 10)].into(),
+                failures: Vec::new(),
+            },
             places: Places {
                 program: "/opt/line side/lineside".into(),
                 http: loopback(8080),
@@ -390,6 +404,7 @@ mod tests {
             "weld   127.0.0.1:7443   77      200     66.7",
             "requests 300, responses 300, correct 300, wrong 0, lost 0, failovers 1",
             "nothing was lost: weld was killed, was away for 2.0 s and responded again 2.1 s after its start",
+            "overflow to a second site: 16 requests, 0 failed; by X-Lineside-Source: edge 6, hq/slow-add 10",
             "It runs until Ctrl-C.",
             "curl http://127.0.0.1:8080/v2/models/add/infer -d '{",
             "'/opt/line side/lineside' members --identity /tmp/demo/camera --connect 127.0.0.1:7444",
@@ -411,6 +426,14 @@ mod tests {
             "{text}"
         );
         assert_eq!((&report.json()["lost"], &report.json()["requests"]), (&1.into(), &301.into()));
+    }
+
+    #[test]
+    fn a_burst_that_the_second_site_never_saw_is_no_success() {
+        let mut report = report(true);
+        report.overflow.sources.remove("hq/slow-add");
+        assert!(!report.is_clean() && report.to_string().contains("THE OVERFLOW FAILED"));
+        assert_eq!(report.json()["overflow"]["sources"], serde_json::json!({"edge": 6}));
     }
 
     #[test]

@@ -12,8 +12,16 @@ pub(super) const SURFACE: &str = "surface-defects";
 /// The vibration anomaly detector.
 pub(super) const VIBRATION: &str = "vibration-anomaly";
 
+/// A model that is busy for as long as a request says. Its short queue is full after a few requests.
+pub(super) const SLOW_ADD: Model = Model {
+    name: "slow-add",
+    onnx: include_bytes!("../../../models/test/slow-add/1/model.onnx"),
+    settings: Some("[queue]\nmax = 1\n"),
+    files: &[],
+};
+
 /// Every model that the demo serves.
-pub(super) const MODELS: [Model; 3] = [
+pub(super) const MODELS: [Model; 4] = [
     Model {
         name: SURFACE,
         onnx: include_bytes!("../../../models/repository/surface-defects/1/model.onnx"),
@@ -32,6 +40,7 @@ pub(super) const MODELS: [Model; 3] = [
         settings: None,
         files: &[],
     },
+    SLOW_ADD,
 ];
 
 const PICTURES: &[u8] = include_bytes!("../../../models/samples/surface-defects/images.u8");
