@@ -25,3 +25,4 @@ pub(crate) mod status;
 pub(crate) mod token;
 pub(crate) mod torture;
 pub(crate) mod trial;
+pub(crate) mod upstreams;

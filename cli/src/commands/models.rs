@@ -10,6 +10,8 @@ mod push;
 mod sign;
 mod versions;
 
+pub(crate) use list::size;
+
 use clap::{Args, Subcommand};
 use lineside_client::Roster;
 use lineside_wire::{ModelName, method};

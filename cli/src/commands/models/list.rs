@@ -284,7 +284,7 @@ pub(super) fn joined(engine: &EngineInfo) -> String {
 }
 
 /// A number of bytes for people.
-pub(super) fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let units = [("GiB", 30), ("MiB", 20), ("KiB", 10)];
     match units.into_iter().find(|(_, power)| 1 << power <= bytes) {
         // A tenth is all that is shown.
