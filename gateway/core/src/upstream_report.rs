@@ -185,7 +185,7 @@ impl UpstreamRow {
             Protocol::Oip => "oip",
             Protocol::OpenAi => "openai",
         };
-        let BudgetStatus { limits, used, left, problem: budget_problem, .. } = budget;
+        let BudgetStatus { limits, used, left, problem, .. } = budget;
         let budgets = [
             ("requests", limits.requests_per_day, used.requests, left.requests),
             ("bytes", limits.bytes_per_day, used.bytes, left.bytes),
@@ -205,7 +205,7 @@ impl UpstreamRow {
             tokens: status.tokens,
             budgets: budgets.collect(),
             problem: status.problem,
-            budget_problem,
+            budget_problem: problem.map(|problem| format!("upstream {}: {problem}", config.name)),
         }
     }
 }
