@@ -140,7 +140,7 @@ impl Shell {
 
 /// Whether the command is `lineside up` or a join command.
 fn starts_a_member(command: &str) -> bool {
-    ["lineside up", "$(lineside token create"].iter().any(|begins| command.starts_with(begins))
+    ["lineside up ", "$(lineside token create"].iter().any(|begins| format!("{command} ").starts_with(begins))
 }
 
 fn now() -> Instant {

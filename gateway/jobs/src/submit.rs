@@ -463,7 +463,7 @@ fn image(
     uploaded: Option<Bytes>,
 ) -> Result<Option<(String, Bytes)>, Rejection> {
     let is_undescribed = models::has_unknown_tasks(model) && model.inputs.is_empty();
- if !model.tasks.contains(&Task::Predict) && !is_undescribed {
+    if !model.tasks.contains(&Task::Predict) && !is_undescribed {
         return Ok(None);
     }
     if let Some(image) = uploaded {

@@ -11,8 +11,8 @@ use lineside_gateway_core::{
     inference::{Envelope, GenerationRequest, Inference, InferenceError, Inferred, TensorRequest},
     request_log::LoggedRequest,
     route,
- shared::Shared,
- upstream_report::UpstreamReport,
+    shared::Shared,
+    upstream_report::UpstreamReport,
 };
 use lineside_gateway_jobs as jobs;
 use lineside_gateway_jobs::rpc::JobCall;

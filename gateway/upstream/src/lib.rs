@@ -26,9 +26,9 @@ mod lineside;
 mod mock;
 mod oip;
 mod openai;
+mod prediction;
 mod probe;
 mod send;
-mod prediction;
 pub mod unsure;
 mod upstream;
 

@@ -96,8 +96,7 @@ impl HealthMonitor {
             // The runner logs a store that fails; the last result stays.
             let Ok(mut wanted) = jobs.waiting_models().await else { continue };
             // Such jobs wait for their turn at a target, or for an upstream whose problem is reported already.
-            let report = (self.upstreams)();
-            wanted.retain(|model| !upstreams::covers_missing(&report, model));
+            wanted.retain(|model| !gateway.shared.routing.covers(model));
             let roster = self.cluster_state.roster();
             self.publish(subject::WAITING_JOBS, waiting.check(&wanted, roster.models(), Instant::now()));
         }

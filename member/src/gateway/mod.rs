@@ -1,8 +1,8 @@
 //! What the gateway of this process stands on: the cluster behind it, its settings, its readiness.
 
 pub(crate) mod backend;
-pub(crate) mod cluster_limits;
 pub(crate) mod budgets;
+pub(crate) mod cluster_limits;
 pub(crate) mod jobs;
 pub(crate) mod operators;
 pub(crate) mod own_node;

@@ -21,8 +21,8 @@ use crate::{
     },
     config::Config,
     engine::Engine,
-    gateway::cluster_limits::ClusterLimits,
     gateway::budgets,
+    gateway::cluster_limits::ClusterLimits,
     models::{Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, rollouts},
 };
 

@@ -98,11 +98,10 @@ impl Target {
                 self.description.model.store(Some(Arc::new(model)));
                 None
             }
-            // These say nothing of the model, and the upstream's own status shows them.
-            Err(UpstreamError {
-                failure: UpstreamFailure::Unavailable | UpstreamFailure::Timeout | UpstreamFailure::Full,
-                ..
-            }) => return,
+            // This says nothing of the model.
+            Err(error) if error.failure == UpstreamFailure::Full => return,
+            // The upstream's own status shows it.
+            Err(_) if !self.is_reachable() => None,
             Err(error) => Some(error.fault.message),
         };
         self.description.error.store(error.map(Arc::new));

@@ -24,12 +24,6 @@ pub(super) fn problems(report: &UpstreamReport) -> [(&'static str, Vec<Diagnosti
     [(subject::UPSTREAMS, upstreams), (subject::BUDGETS, budgets), (subject::ROUTES, routes)]
 }
 
-/// Returns whether a route takes the requests for this model while no node serves it.
-pub(super) fn covers_missing(report: &UpstreamReport, model: &str) -> bool {
-    let routes = report.routes.iter().filter(|route| route.model.as_str() == model);
-    routes.flat_map(|route| &route.targets).any(|target| target.when.iter().any(|reason| reason == "missing"))
-}
-
 fn problem(about: &str, model: Option<ModelName>, text: &str) -> Diagnostic {
     let message = text.chars().take(MESSAGE_CHARS_MAX).collect();
     Diagnostic { severity: Severity::Problem, about: about.to_owned(), model, message }
@@ -41,9 +35,8 @@ mod tests {
 
     use super::*;
 
-    fn report(when: &str) -> UpstreamReport {
-        let target =
-            TargetRow { name: "hq/large".to_owned(), when: vec![when.to_owned()], ..TargetRow::default() };
+    fn report() -> UpstreamReport {
+        let target = TargetRow { name: "hq/large".to_owned(), ..TargetRow::default() };
         UpstreamReport {
             upstreams: vec![UpstreamRow { name: "hq".to_owned(), ..UpstreamRow::default() }],
             routes: vec![RouteRow { model: "part".parse().unwrap(), requests: 0, targets: vec![target] }],
@@ -52,7 +45,7 @@ mod tests {
 
     #[test]
     fn problems_are_reported_only_while_they_exist() {
-        let mut report = report("full");
+        let mut report = report();
         assert!(problems(&report).iter().all(|(_, found)| found.is_empty()));
         report.upstreams[0].problem = Some("ü".repeat(1_000));
         report.upstreams[0].budget_problem = Some("the budget of hq is spent".to_owned());
@@ -62,11 +55,5 @@ mod tests {
         assert_eq!((budget.about.as_str(), budget.severity), ("budgets", Severity::Problem));
         assert_eq!(route.message, "the route of part cannot use hq/large: its labels differ");
         assert_eq!(route.model, Some("part".parse().unwrap()));
-    }
-
-    #[test]
-    fn only_a_target_for_missing_covers_a_model_that_no_node_serves() {
-        assert!(covers_missing(&report("missing"), "part"));
-        assert!(!covers_missing(&report("missing"), "add") && !covers_missing(&report("full"), "part"));
     }
 }
