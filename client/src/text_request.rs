@@ -166,6 +166,12 @@ impl TextRequest {
         self
     }
 
+    /// As [`InferRequest::affinity`](crate::InferRequest::affinity).
+    pub fn affinity(mut self, key: &str) -> Self {
+        self.context.affinity = Some(key.to_owned());
+        self
+    }
+
     /// 1 is the highest priority, 255 the lowest; 128 when it is not said.
     pub const fn priority(mut self, priority: u8) -> Self {
         self.context.priority = priority;

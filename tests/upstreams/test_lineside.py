@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 import tritonclient.grpc as triton_grpc
 import tritonclient.http as triton_http
-from harness import free_port
+from harness import ROOT, free_port
 from sites import SURE, TOOL, addends, client_of, route, source, target, tensor, total, upstream
 
 QUESTION = {"messages": [{"role": "user", "content": "abc"}], "max_tokens": 12, "temperature": 0}
@@ -160,6 +160,14 @@ def test_a_prompt_beyond_the_context(edge, to_hq):
     assert (source(response), response.json()["choices"][0]["text"]) == (("hq/talk", "context"), "def")
     # Too long for both: the caller's error, not the upstream's.
     assert complete("abc" * 2000).status == 400
+
+
+def test_commands_on_the_members_machine_use_routes(edge, to_hq):
+    to_hq(route("remote", "missing", model="color"), route("remote-talk", "missing", model="talk"))
+    edge.wait_until(lambda: edge.fetch("/v2/models/remote/ready"))
+    result = edge.command("infer", "remote", ROOT / "models/samples/color/red.png")
+    assert (result["labels"][0]["label"], result["source"], result["reason"]) == ("red", "hq/color", "missing")
+    assert edge.command("run", "remote-talk", "abc", "--raw", "--max-tokens", "3")["text"] == "def"
 
 
 def test_model_lists(edge, hq, to_hq):

@@ -9,7 +9,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use lineside_client::{Answer, CallError, Roster};
-use lineside_wire::{Executed, ModelInfo, ModelParams, ModelState, ModelVersion, method};
+use lineside_wire::{CallContext, Executed, ModelInfo, ModelParams, ModelState, ModelVersion, method};
 use tokio::time::Instant;
 
 use super::connect::{ConnectArgs, label, not_answered};
@@ -73,7 +73,13 @@ impl InferArgs {
         connect.run(async move |client| {
             let list = client.members().await.map_err(|error| not_answered(&error))?;
             let roster = Roster::new(list);
-            let listed = find(roster.models(), &model, version)?;
+            let has_route = super::upstreams::has_route(client, &model).await;
+            let routed = if has_route {
+                Some(client.models().await.map_err(|error| not_answered(&error))?)
+            } else {
+                None
+            };
+            let listed = find(routed.as_deref().unwrap_or(roster.models()), &model, version)?;
             let loaded: ModelInfo;
             let info = if awaits_first_load(listed) {
                 // The node loads the model before it rejects a call without inputs, and then knows what it takes.
@@ -93,7 +99,7 @@ impl InferArgs {
             };
             // The member list had no room for what it takes.
             let told: ModelInfo;
-            let info = if info.state == ModelState::Ready && info.outputs.is_empty() {
+            let info = if info.state == ModelState::Ready && info.outputs.is_empty() && info.slots > 0 {
                 let params = ModelParams { model: info.name.clone(), version: Some(info.version) };
                 let answer = client.ask(method::MODELS_GET, &params).await;
                 told = answer.map_err(|error| not_answered(&error))?;
@@ -102,6 +108,9 @@ impl InferArgs {
                 info
             };
             let mut request = client.infer(&model).deadline(deadline);
+            if has_route {
+                request = request.affinity(CallContext::VIA_GATEWAY);
+            }
             if let Some(ModelVersion(version)) = version {
                 request = request.version(version);
             }

@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 use lineside_client::{CallError, ChatMessage, Client, TextRequest};
-use lineside_wire::{GeneratedEnd, ModelInfo, ModelState, ModelVersion};
+use lineside_wire::{CallContext, GeneratedEnd, ModelInfo, ModelState, ModelVersion};
 use serde::Serialize;
 use tokio::{
     sync::mpsc,
@@ -75,6 +75,7 @@ struct Asking {
     temperature: Option<f32>,
     seed: Option<u64>,
     raw: bool,
+    has_route: bool,
 }
 
 /// An answer for programs.
@@ -103,7 +104,8 @@ impl RunArgs {
                 Some(model) => model,
                 None => only_model(client).await?,
             };
-            let asking = Asking { model, version, max_tokens, temperature, seed, raw };
+            let has_route = super::upstreams::has_route(client, &model).await;
+            let asking = Asking { model, version, max_tokens, temperature, seed, raw, has_route };
             let system = system.map(|text| ChatMessage::new("system", text));
             match question {
                 Some(question) => asking.once(client, system, &question, format.output).await,
@@ -182,6 +184,9 @@ async fn only_model(client: &Client) -> Result<String, Failure> {
 impl Asking {
     fn request(&self, client: &Client, messages: &[ChatMessage]) -> TextRequest {
         let mut request = client.generate(&self.model);
+        if self.has_route {
+            request = request.affinity(CallContext::VIA_GATEWAY);
+        }
         if self.raw {
             request = request.prompt(messages.last().map_or("", |message| &message.content));
         } else {

@@ -125,6 +125,13 @@ fn is_gateway(row: &MemberRow) -> bool {
         && row.member.as_ref().is_some_and(|member| member.gateway)
 }
 
+/// Whether a gateway has a route for this model. A command on a member's machine has that member's identity, so its calls
+/// go straight to a node unless it marks them with [`lineside_wire::CallContext::VIA_GATEWAY`].
+pub(super) async fn has_route(client: &Client, model: &str) -> bool {
+    let report: Result<UpstreamReport, _> = client.ask(method::UPSTREAMS_LIST, &Empty {}).await;
+    report.is_ok_and(|report| report.routes.iter().any(|route| route.model.as_str() == model))
+}
+
 async fn report(client: &Client, rows: &[MemberRow], row: &MemberRow) -> GatewayReport {
     GatewayReport::new(label(rows, row), client.ask_member(row.node, method::UPSTREAMS_LIST, &Empty {}).await)
 }

@@ -6,6 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TaskOutput, TextModel};
 
+impl crate::CallContext {
+    /// As `affinity`, this asks a member to pass the call to its gateway, although the caller has a member's identity.
+    /// No HTTP header can hold it.
+    pub const VIA_GATEWAY: &str = "\0gateway";
+}
+
 /// What a model does with an input that is no tensor of its own. The node turns it into tensors and back, as the
 /// model's settings say.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -235,7 +235,9 @@ impl<'a> Inference<'a> {
     /// Takes the context out of the envelope. `affinity` is the body's.
     fn context(&mut self, affinity: Option<String>) -> CallContext {
         let mut context = std::mem::take(&mut self.envelope.context);
-        context.affinity = self.gateway.shared.affinity(self.caller, affinity.or(context.affinity));
+        // Passed on, this one would lead the call from the node back to a gateway.
+        let affinity = affinity.or(context.affinity).filter(|key| key != CallContext::VIA_GATEWAY);
+        context.affinity = self.gateway.shared.affinity(self.caller, affinity);
         context
     }
 

@@ -78,6 +78,10 @@ impl Routing {
         self.table.load().routes.values().map(|route| route.status(&models, has_jobs)).collect()
     }
 
+    pub fn has_routes(&self) -> bool {
+        !self.table.load().routes.is_empty()
+    }
+
     /// Whether a route answers for this model while no node serves it.
     pub fn covers(&self, model: &str) -> bool {
         self.route(model).is_some_and(|route| route.stand_ins().next().is_some())

@@ -27,7 +27,8 @@ use lineside_gateway::{GatewayRpc, upstream::budget::Budgets};
 use lineside_mesh::{Incoming, Served, Service};
 use lineside_node::NodeService;
 use lineside_wire::{
-    Empty, Enrolled, Fault, FaultCode, Health, PayloadBuilder, StatisticsResult, decode_part, method,
+    CallContext, Empty, Enrolled, Fault, FaultCode, Health, PayloadBuilder, StatisticsResult, decode_part,
+    method,
 };
 use tokio_util::task::TaskTracker;
 
@@ -130,7 +131,7 @@ impl Service for MemberService {
             {
                 self.by_own_node(call)
             }
-            _ if call.peer.role.is_member() => self.by_member(call),
+            _ if call.peer.role.is_member() && !self.needs_routes(&call) => self.by_member(call),
             _ => match self.gateway.get() {
                 Some(gateway) => self.by_gateway(gateway, call),
                 None => self.by_member(call),
@@ -205,6 +206,13 @@ impl MemberService {
                 Err(fault) => call.reply.fail(&fault, None),
             }
         }))
+    }
+
+    /// Whether a call with a member's identity comes from a command that needs the gateway's routes. No gateway sends these.
+    fn needs_routes(&self, call: &Incoming) -> bool {
+        let has_routes = || self.gateway.get().is_some_and(|gateway| gateway.shared().routing.has_routes());
+        let is_marked = call.context.affinity.as_deref() == Some(CallContext::VIA_GATEWAY);
+        (is_marked || call.method == method::MODELS_LIST) && has_routes()
     }
 
     fn by_gateway(&self, gateway: &GatewayRpc, call: Incoming) -> Served {

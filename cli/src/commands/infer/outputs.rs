@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use half::{bf16, f16};
 use lineside_client::{Answer, Element, Output};
-use lineside_wire::Datatype;
+use lineside_wire::{Datatype, Parameter};
 use serde_json::{Map, Value, json};
 
 use crate::output::time_us;
@@ -38,6 +38,11 @@ pub(super) fn json(
         "run_us": micros(answer.ran),
         "total_us": micros(took),
     });
+    for field in ["source", "reason"] {
+        if let Some(value) = routed(answer, field) {
+            document[field] = value.into();
+        }
+    }
     if let (Some(prediction), Some(fields)) = (prediction, document.as_object_mut()) {
         fields.shift_remove("outputs");
         fields.extend(prediction);
@@ -64,7 +69,18 @@ pub(super) fn text(
         time(answer.ran),
         time(took),
     ));
+    if let (Some(source), Some(reason)) = (routed(answer, "source"), routed(answer, "reason")) {
+        lines.push(format!("answered by {source}, reason: {reason}"));
+    }
     lines.join("\n") + "\n"
+}
+
+/// What a gateway says about the response of a model with a route.
+fn routed<'a>(answer: &'a Answer, field: &str) -> Option<&'a str> {
+    match answer.parameters.get(&format!("lineside_{field}"))? {
+        Parameter::Text(text) => Some(text),
+        _ => None,
+    }
 }
 
 fn line(output: &Output) -> String {
