@@ -7,7 +7,7 @@ from harness import fetch, request
 from sites import Site
 
 EDGE = ["add", "add-fails", "slow-add", "accumulate", "color", "color-large", "talk-short"]
-HQ = ["add", "slow-add", "accumulate", "embed", "talk", "text-labels", "color", "color-large", "color-swapped",
+HQ = ["add", "slow-add", "accumulate", "embed", "talk", "text-labels", "color", "color-large", "color-lenient",
       "color-renamed", "talk-tools"]  # fmt: skip
 
 

@@ -29,9 +29,12 @@ TOOL = {"type": "function", "function": {"name": "look", "description": "Inspect
 VARIANTS = {
     # Twice the logits: sure of both images.
     "color-large": ("color", "model.toml", COLOR.replace("softmax", "scale = 0.008\nsoftmax")),
-    # Takes red for blue.
-    "color-swapped": ("color", "model.toml", COLOR.replace('"rgb"', '"bgr"')),
+    # Passes red parts, too.
+    "color-lenient": ("color", "model.toml", COLOR.replace('["green"]', '["green", "red"]')),
     "color-renamed": ("color", "model.toml", COLOR.replace('"red"', '"rust"')),
+    # For any image, its boxes score 0.9, 0.8, 0.7 and less.
+    "boxes": ("yolo-boxes", "model.toml", "[predict]\nthreshold = 0.85\n"),
+    "boxes-all": ("yolo-boxes", "model.toml", "[predict]\nthreshold = 0.5\n"),
     "talk-short": ("talk", "model.toml", "[generate]\ntokens_max = 64\n"),
     "talk-tools": ("talk", "tokenizer_config.json", json.dumps(TOKENIZER | {"chat_template": CHAT_TEMPLATE})),
     # Full with one request that runs and one that waits.
@@ -141,7 +144,7 @@ def upstream(name, address, protocol="lineside", **settings):
 
 def target(when, upstream="hq", **settings):
     """A target for the reasons in `when`, which spaces separate. Without an upstream it is local."""
-    rule = {"unsure_below": UNSURE_BELOW} if "unsure" in when else {}
+    rule = {"unsure_below": UNSURE_BELOW} if "unsure" in when and "unsure_band" not in settings else {}
     return {**({"upstream": upstream} if upstream else {}), "when": when.split(), **rule, **settings}
 
 

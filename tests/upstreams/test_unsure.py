@@ -3,7 +3,7 @@
 import base64
 
 from harness import free_port
-from sites import SURE, UNSURE, route, source, target, upstream
+from sites import SURE, UNSURE, Site, route, source, target, upstream
 
 
 def comparisons(edge):
@@ -31,6 +31,27 @@ def test_without_the_upstream_the_edge_answers_and_says_that_it_is_unsure(edge):
     assert response.json() == plain | {"source": "edge", "reason": "unsure", "unsure": True}
 
 
+def test_the_mark_of_an_unsure_upstream_reaches_the_caller(edge, hq, to_hq):
+    hq.configure([upstream("cloud", f"127.0.0.1:{free_port()}")], [route("color", "unsure", "cloud")])
+    try:
+        to_hq(route("remote", "missing", model="color"))
+        assert "unsure" not in edge.predict("remote", SURE).json()
+        assert edge.predict("remote", UNSURE).json()["unsure"] is True
+    finally:
+        hq.configure()
+
+
+def test_a_box_below_the_threshold_makes_a_detection_unsure(tmp_path):
+    with Site(tmp_path, "line", ["boxes", "boxes-all"]) as site:
+        plain = site.predict("boxes", SURE).json()
+        site.configure([], [route("boxes", "unsure", None, model="boxes-all", unsure_band=[0.82, 0.88])])
+        assert site.predict("boxes", SURE).json() == plain | {"source": "edge"}
+        site.configure([], [route("boxes", "unsure", None, model="boxes-all", unsure_band=[0.65, 0.85])])
+        response = site.predict("boxes", SURE)
+        assert source(response) == ("boxes-all", "unsure")
+        assert len(response.json()["boxes"]) > len(plain["boxes"]) == 1
+
+
 def test_in_the_mode_job_the_edge_answers_at_once(edge, hq, to_hq):
     to_hq(route("color", "unsure", model="color-large", unsure_mode="job"))
     assert "job" not in edge.predict("color", SURE).json()
@@ -43,7 +64,7 @@ def test_in_the_mode_job_the_edge_answers_at_once(edge, hq, to_hq):
 
 
 def test_an_audit_counts_disagreements(edge, to_hq):
-    to_hq(route("color", "unsure", model="color-swapped", audit_share=1.0))
+    to_hq(route("color", "unsure", model="color-lenient", audit_share=1.0))
     assert source(edge.predict("color", SURE))[1] == "audit"
     edge.wait_until(lambda: comparisons(edge) == (1, 1))
     # Green is green to both.

@@ -13,6 +13,9 @@ pub const HOPS: HeaderName = HeaderName::from_static("x-lineside-hops");
 /// Longest description or list of models. It has room for the 21,000 labels of the largest common classifiers.
 const CONTROL_BODY_BYTES_MAX: usize = 4 << 20;
 
+/// Parameter of a response: the prediction is unsure, and no better one was to be had.
+pub const UNSURE: &str = "lineside_unsure";
+
 /// The circumstances of one call.
 #[derive(Clone, Copy)]
 pub struct Forwarding<'a> {

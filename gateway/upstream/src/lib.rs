@@ -32,7 +32,7 @@ mod send;
 pub mod unsure;
 mod upstream;
 
-pub use call::{Forwarding, HOPS, UpstreamReply};
+pub use call::{Forwarding, HOPS, UNSURE, UpstreamReply};
 pub use error::{UpstreamError, UpstreamFailure};
 #[doc(hidden)]
 pub use oip::fuzz_response;

@@ -5,8 +5,8 @@ use std::{fmt, sync::Arc};
 use bytes::Bytes;
 use http::{HeaderValue, header};
 use lineside_wire::{
-    Datatype, FaultCode, InferParams, ModelInfo, ModelState, ModelVersion, Parameter, Parameters,
-    PayloadBuilder, Task, TensorHeader, method,
+    Datatype, FaultCode, InferParams, ModelInfo, ModelState, ModelVersion, Parameter, PayloadBuilder, Task,
+    TensorHeader, method,
 };
 use serde::{
     Deserialize, Deserializer,
@@ -16,7 +16,7 @@ use serde_json::{json, value::RawValue};
 use tokio::time::Instant;
 
 use crate::{
-    Forwarding, Upstream, UpstreamError, UpstreamFailure, UpstreamReply,
+    Forwarding, UNSURE, Upstream, UpstreamError, UpstreamFailure, UpstreamReply,
     exchange::HttpCall,
     oip::{self, malformed, model_path},
 };
@@ -36,7 +36,7 @@ pub(crate) async fn predict(
     let call = request(params, payload, forwarding.model).map_err(|problem| upstream.unsupported(problem))?;
     let mut exchange = upstream.send(call, forwarding).await?;
     let body = exchange.body(forwarding).await?;
-    let Prediction { version, tensor } =
+    let Prediction { version, is_unsure, tensor } =
         prediction(&body).map_err(|error| malformed(&mut exchange, &error.to_string()))?;
     let output = TensorHeader {
         name: Task::PREDICTION.to_owned(),
@@ -48,7 +48,7 @@ pub(crate) async fn predict(
     Ok(UpstreamReply {
         version,
         outputs: vec![output],
-        parameters: Parameters::new(),
+        parameters: is_unsure.then(|| (UNSURE.to_owned(), Parameter::Bool(true))).into_iter().collect(),
         payload: tensor.into(),
         took,
     })
@@ -150,6 +150,7 @@ fn request(params: &InferParams, payload: &PayloadBuilder, model: &str) -> Resul
 /// A response of `/predict`, as the node sent it to its gateway.
 pub(crate) struct Prediction {
     version: Option<ModelVersion>,
+    is_unsure: bool,
     /// One element of BYTES. The fields keep their order, and their values their spelling.
     tensor: Vec<u8>,
 }
@@ -173,11 +174,13 @@ impl<'de> Visitor<'de> for PredictionVisitor {
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<Prediction, A::Error> {
         let (mut tensor, mut version) = (Vec::with_capacity(self.capacity), None);
+        let mut is_unsure = false;
         tensor.extend_from_slice(b"\0\0\0\0{");
         while let Some((name, value)) = fields.next_entry::<String, &RawValue>()? {
             if name == "model_version" {
                 version = Some(serde_json::from_str(value.get()).ok());
             }
+            is_unsure |= name == "unsure" && value.get() == "true";
             if !GATEWAY_FIELDS.contains(&name.as_str()) {
                 serde_json::to_writer(&mut tensor, &name).map_err(A::Error::custom)?;
                 tensor.push(b':');
@@ -190,6 +193,10 @@ impl<'de> Visitor<'de> for PredictionVisitor {
         let length = u32::try_from(tensor.len() - LENGTH_BYTES).map_err(A::Error::custom)?;
         tensor[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
         // Any other server's JSON object would otherwise pass as a prediction.
-        Ok(Prediction { version: version.ok_or_else(|| A::Error::missing_field("model_version"))?, tensor })
+        Ok(Prediction {
+            version: version.ok_or_else(|| A::Error::missing_field("model_version"))?,
+            is_unsure,
+            tensor,
+        })
     }
 }

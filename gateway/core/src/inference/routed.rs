@@ -74,7 +74,8 @@ async fn fall_back(
         match attempt.infer(target, request.params, request.payload).await {
             Ok((reply, room)) => {
                 target.count_answer(reason);
-                return Ok((reply, room, Source::of(target, reason)));
+                let source = Source::of_reply(target, reason, &reply);
+                return Ok((reply, room, source));
             }
             Err(miss) => {
                 target.count_failure();

@@ -63,7 +63,8 @@ impl Escalation {
             Ok((reply, room)) => {
                 target.count_answer(self.reason);
                 target.count_comparison(decision(&reply).await == self.decision);
-                Ok((reply, room, Source::of(target, self.reason)))
+                let source = Source::of_reply(target, self.reason, &reply);
+                Ok((reply, room, source))
             }
             Err(miss) => {
                 target.count_failure();
@@ -140,7 +141,8 @@ pub(crate) async fn escalate(
             Ok(better) => {
                 target.count_answer(reason);
                 target.count_comparison(decision(&better.0).await == decision(&reply).await);
-                ((reply, room), source) = (better, Source::of(target, reason));
+                source = Source::of_reply(target, reason, &better.0);
+                (reply, room) = better;
             }
             Err(miss) => {
                 target.count_failure();

@@ -1,7 +1,8 @@
 //! Who answered a request for a routed model, and why.
 
 use http::{HeaderName, HeaderValue};
-use lineside_gateway_upstream::config::Reason;
+use lineside_client::InferReply;
+use lineside_gateway_upstream::{UNSURE, config::Reason};
 use lineside_wire::{Parameter, Parameters};
 use serde::Serialize;
 
@@ -42,6 +43,11 @@ impl Source {
         Self { name: target.name.clone(), reason: Some(reason), is_unsure: false, job: None }
     }
 
+    /// As [`Self::of`], and unsure if the target's own gateway has marked its reply so.
+    pub(crate) fn of_reply(target: &Target, reason: Reason, reply: &InferReply) -> Self {
+        Self { is_unsure: reply.result.parameters.contains_key(UNSURE), ..Self::of(target, reason) }
+    }
+
     /// Passes each of its response headers to `add`.
     pub fn headers(&self, mut add: impl FnMut(HeaderName, HeaderValue)) {
         if self.name == EDGE {
@@ -60,6 +66,9 @@ impl Source {
     /// Writes it into the parameters of a response, over what another cluster has written there.
     pub(crate) fn write(&self, parameters: &mut Parameters) {
         parameters.insert(SOURCE_PARAMETER.to_owned(), Parameter::Text(self.name.clone()));
+        if self.is_unsure {
+            parameters.insert(UNSURE.to_owned(), Parameter::Bool(true));
+        }
         match self.reason {
             Some(reason) => {
                 parameters.insert(REASON_PARAMETER.to_owned(), Parameter::Text(reason.name().to_owned()))

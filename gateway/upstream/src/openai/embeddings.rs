@@ -106,7 +106,7 @@ fn encode(
         match (name.as_str(), value) {
             ("dimensions", Parameter::Integer(count @ 1..)) => fields["dimensions"] = json!(count),
             ("prompt", Parameter::Text(prompt)) if protocol == Protocol::Lineside => {
-                fields["prompt_name"] = json!(prompt)
+                fields["prompt_name"] = json!(prompt);
             }
             // A server truncates a long text or rejects it. None can be told not to truncate.
             ("truncate", Parameter::Bool(true)) => {}

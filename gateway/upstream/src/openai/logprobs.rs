@@ -18,8 +18,11 @@ pub(super) struct Logprobs {
     /// The form of completions: three lists of one length.
     tokens: Option<Vec<String>>,
     token_logprobs: Option<Vec<Option<f32>>>,
-    top_logprobs: Option<Vec<Option<BTreeMap<String, Option<f32>>>>>,
+    top_logprobs: Option<Vec<Option<Alternatives>>>,
 }
+
+/// The likeliest tokens at one position, by their texts.
+type Alternatives = BTreeMap<String, Option<f32>>;
 
 #[derive(Deserialize)]
 struct Token {
