@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TaskOutput, TextModel};
+use crate::{CallContext, ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TaskOutput, TextModel};
 
-impl crate::CallContext {
+impl CallContext {
     /// As `affinity`, this asks a member to pass the call to its gateway, although the caller has a member's identity.
     /// No HTTP header can hold it.
     pub const VIA_GATEWAY: &str = "\0gateway";
