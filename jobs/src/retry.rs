@@ -38,7 +38,9 @@ pub(crate) fn judge(outcome: Outcome, attempt: u32, random: f64, now: UnixMs) ->
         Outcome::Answered(answer) => Ended::Succeeded(answer),
         Outcome::Refused(answer) => Ended::Failed { reason: told(&answer), answer: Some(answer) },
         Outcome::Crowded { retry_after } => {
-            let pause = PAUSE_MIN.mul_f64(0.5 + random.clamp(0.0, 1.0)).max(retry_after.unwrap_or_default());
+            // A spent budget asks to wait until midnight, but its limit may be raised before.
+            let asked = retry_after.unwrap_or_default().min(PAUSE_MAX);
+            let pause = PAUSE_MIN.mul_f64(0.5 + random.clamp(0.0, 1.0)).max(asked);
             Ended::NotRun { at: now.saturating_add(millis(pause)) }
         }
         Outcome::Unlucky { answer, .. } if attempt >= ATTEMPTS_MAX => {
@@ -101,6 +103,13 @@ mod tests {
             panic!()
         };
         assert_eq!(at, 60_000);
+    }
+
+    #[test]
+    fn a_job_that_was_not_run_waits_five_minutes_at_most() {
+        let until_midnight = Outcome::Crowded { retry_after: Some(Duration::from_secs(44_465)) };
+        let Ended::NotRun { at } = judge(until_midnight, 1, 0.0, 0) else { panic!() };
+        assert_eq!(at, 300_000);
     }
 
     #[test]
