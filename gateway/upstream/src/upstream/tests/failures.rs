@@ -59,6 +59,7 @@ async fn bad_responses_give_clear_errors() {
         (error(413, ""), Rejected, FaultCode::LimitExceeded, "too large"),
         (error(429, "slow down"), Full, FaultCode::Busy, "slow down"),
         (error(500, "see http://internal/x"), Failed, FaultCode::Lost, "see [removed]"),
+        (error(501, "no embeddings"), Rejected, FaultCode::InvalidParams, "no embeddings"),
         (error(504, ""), Timeout, FaultCode::DeadlineExceededRunning, "timed out"),
         (MockResponse::json(503, &json!({ "executed": "maybe" })), Failed, FaultCode::Lost, "503"),
         (
