@@ -168,6 +168,7 @@ def test_commands_on_the_members_machine_use_routes(edge, to_hq):
     result = edge.command("infer", "remote", ROOT / "models/samples/color/red.png")
     assert (result["labels"][0]["label"], result["source"], result["reason"]) == ("red", "hq/color", "missing")
     assert edge.command("run", "remote-talk", "abc", "--raw", "--max-tokens", "3")["text"] == "def"
+    assert "tasks: generate" in edge.run("models", "remote-talk").stdout
 
 
 def test_model_lists(edge, hq, to_hq):

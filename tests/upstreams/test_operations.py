@@ -73,6 +73,8 @@ def test_jobs_wait_for_a_stopped_upstream_without_using_attempts(edge, tmp_path)
         assert edge.finished(local["id"])["status"] == "succeeded"
         edge.wait_until(lambda: "hq" in edge.run("status").stdout)
         assert {edge.job(job)["completed_at"] for job in jobs} == {None}
+        assert "a target of its route" in edge.command("jobs", jobs[0])["error"]
+        assert "hq/add does not answer" in edge.run("models", "remote").stdout
 
         other.start()
         for number, job in enumerate(map(edge.finished, jobs)):
@@ -89,6 +91,13 @@ def test_the_commands_show_a_working_upstream(edge, hq, to_hq):
     assert [row["name"] for row in edge.command("upstreams")["upstreams"]] == ["hq"]
     before, checked = hq.received(), edge.run("upstreams", "--check")
     assert (checked.returncode, hq.received() - before) == (0, 2), checked
+    edge.wait_until(lambda: edge.run("status").returncode == 0)
+
+
+def test_status_names_a_route_that_no_request_can_reach(edge):
+    edge.configure([], [route("colour", "full", None, model="color")])
+    edge.wait_until(lambda: "no node has the route's model" in edge.run("status").stdout)
+    edge.configure([], [route("colour", "full missing", None, model="color")])
     edge.wait_until(lambda: edge.run("status").returncode == 0)
 
 

@@ -2,7 +2,7 @@
 
 import base64
 
-from harness import free_port
+from harness import ROOT, free_port
 from sites import SURE, UNSURE, Site, route, source, target, upstream
 
 
@@ -29,6 +29,7 @@ def test_without_the_upstream_the_edge_answers_and_says_that_it_is_unsure(edge):
     response = edge.predict("color", UNSURE)
     assert source(response) == ("edge", "unsure")
     assert response.json() == plain | {"source": "edge", "reason": "unsure", "unsure": True}
+    assert edge.command("infer", "color", ROOT / "models/samples/color/green-marked.png")["unsure"] is True
 
 
 def test_the_mark_of_an_unsure_upstream_reaches_the_caller(edge, hq, to_hq):

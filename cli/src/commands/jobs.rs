@@ -196,7 +196,7 @@ async fn ask(client: &Client, method: &'static str, params: &Value) -> Result<Va
     client.ask(method, params).await.map_err(|error| not_answered(&error))
 }
 
-/// Gives jobs a reason that wait for a model which nobody has.
+/// Gives jobs a reason that wait for a model which no node has.
 async fn say_what_waits(client: &Client, jobs: impl IntoIterator<Item = &mut Value>) -> Result<(), Failure> {
     let mut waiting = jobs.into_iter().filter(|job| job["status"] == "starting").peekable();
     if waiting.peek().is_none() {
@@ -204,12 +204,19 @@ async fn say_what_waits(client: &Client, jobs: impl IntoIterator<Item = &mut Val
     }
     let rows = members(client).await?.members;
     let known = || rows.iter().filter_map(|row| row.member.as_ref()).flat_map(|member| &member.models);
+    let listed = client.models().await.unwrap_or_default();
     for job in waiting {
         let name =
             job["model"].as_str().and_then(|model| model.split(':').next()).unwrap_or_default().to_owned();
-        if !known().any(|model| model.name.as_str() == name) {
-            job["error"] = format!("no node has the model {name}").into();
+        if known().any(|model| model.name.as_str() == name) {
+            continue;
         }
+        let reason = if listed.iter().any(|model| model.name.as_str() == name) {
+            "it waits for a target of its route: see `lineside upstreams`".to_owned()
+        } else {
+            format!("no node has the model {name}")
+        };
+        job["error"] = reason.into();
     }
     Ok(())
 }

@@ -164,7 +164,7 @@ async fn check_all(
     };
     match format {
         Format::Json => output::json(&serde_json::json!({"ok": exit == Exit::Ok, "gateways": gateways}))?,
-        Format::Table => output::data(text::checks(&gateways))?,
+        Format::Table => output::data(text::checks(&gateways).to_string() + &text::notes(listing))?,
     }
     Ok(exit)
 }

@@ -23,6 +23,10 @@ pub const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Replaces a message that may name any model.
 const REDACTED: &str = "details are shown only to API keys that may use all models";
 
+/// The problem of a route that no request can reach, as after a typo in its `model`.
+const UNKNOWN_MODEL: &str =
+    "no node has the route's model: push it, correct the name, or add \"missing\" to a target's `when`";
+
 /// The values of [`UpstreamRow::state`].
 pub mod state {
     /// No URL is available.
@@ -146,7 +150,15 @@ impl UpstreamReport {
             let budget = upstream.budget();
             UpstreamRow::new(upstream.config(), upstream.status(), budget.status(), budget.is_spent())
         });
-        let routes = routing.status(&*gateway.cluster).into_iter().map(RouteRow::from);
+        let routes = routing.status(&*gateway.cluster).into_iter().map(|route| {
+            let is_known =
+                gateway.models_for(route.model.as_str()).iter().any(|model| model.name == route.model);
+            let mut row = RouteRow::from(route);
+            if !is_known && let Some(target) = row.targets.first_mut() {
+                target.problem = Some(UNKNOWN_MODEL.to_owned());
+            }
+            row
+        });
         Self { upstreams: upstreams.collect(), routes: routes.collect() }
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use half::{bf16, f16};
 use lineside_client::{Answer, Element, Output};
+use lineside_gateway::upstream::UNSURE;
 use lineside_wire::{Datatype, Parameter};
 use serde_json::{Map, Value, json};
 
@@ -43,6 +44,9 @@ pub(super) fn json(
             document[field] = value.into();
         }
     }
+    if is_unsure(answer) {
+        document["unsure"] = true.into();
+    }
     if let (Some(prediction), Some(fields)) = (prediction, document.as_object_mut()) {
         fields.shift_remove("outputs");
         fields.extend(prediction);
@@ -72,7 +76,14 @@ pub(super) fn text(
     if let (Some(source), Some(reason)) = (routed(answer, "source"), routed(answer, "reason")) {
         lines.push(format!("answered by {source}, reason: {reason}"));
     }
+    if is_unsure(answer) {
+        lines.push("the prediction is unsure".to_owned());
+    }
     lines.join("\n") + "\n"
+}
+
+fn is_unsure(answer: &Answer) -> bool {
+    answer.parameters.contains_key(UNSURE)
 }
 
 /// What a gateway says about the response of a model with a route.

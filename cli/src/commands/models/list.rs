@@ -144,8 +144,15 @@ pub(super) fn full(models: &[ListedModel]) -> String {
         let _ = writeln!(text, "{gap}{} version {}: {}", model.name, model.version, model.state.as_str());
         line(&mut text, 1, "takes", &specs(&model.inputs));
         line(&mut text, 1, "gives", &specs(&model.outputs));
-        let tasks: Vec<_> = model.tasks.iter().map(|task| task.as_str()).collect();
+        let mut tasks: Vec<_> = model.tasks.iter().map(|task| task.as_str()).collect();
+        // A node's own lines say that it generates.
+        if nodes.is_empty() && model.engine.as_ref().is_some_and(|engine| engine.text.is_some()) {
+            tasks.insert(0, "generate");
+        }
         line(&mut text, 1, "tasks", &tasks.join(", "));
+        if nodes.is_empty() {
+            line(&mut text, 1, "route", model.reason.as_deref().unwrap_or("see `lineside upstreams`"));
+        }
         for node in nodes {
             let standing =
                 if node.standing == "alive" { String::new() } else { format!(" ({})", node.standing) };

@@ -72,6 +72,14 @@ fn a_released_gateway_is_noted_and_a_silent_one_is_a_problem() {
 }
 
 #[test]
+fn a_gateway_without_the_routes_of_the_others_is_noted() {
+    let late = || GatewayReport::new("late".to_owned(), Ok(UpstreamReport::default()));
+    assert_eq!(text::notes(&Listing::new(vec![late()])), "");
+    let lines = lines(&Listing::new(vec![gateway("press", "up", 1), late()]));
+    assert!(lines.last().unwrap().starts_with("note late: it has no routes"), "{lines:?}");
+}
+
+#[test]
 fn a_check_of_nothing_says_what_is_missing() {
     let all = gateway("press", "up", 1).report;
     assert!(nothing_to_check(&all, Some("qh")).text().contains("no upstream \"qh\", only hq"));

@@ -133,9 +133,26 @@ fn remarks(listing: &Listing) -> String {
         if let Some(error) = &gateway.error {
             line("problem", &format!("it sent no report: {error}"));
         }
-        if gateway.outdated {
-            line("note", "its release has no upstreams, so it routes nothing: upgrade it");
-        }
+    }
+    text + &notes(listing)
+}
+
+/// Returns one line for each gateway that routes nothing, and so has no row in a table.
+pub(super) fn notes(listing: &Listing) -> String {
+    let mut text = String::new();
+    for gateway in &listing.gateways {
+        let note = if gateway.outdated {
+            "its release has no upstreams, so it routes nothing: upgrade it"
+        } else if gateway.error.is_none()
+            && gateway.report.routes.is_empty()
+            && !listing.sum.routes.is_empty()
+        {
+            "it has no routes, unlike other gateways: `lineside status` shows whether it missed a push"
+        } else {
+            continue;
+        };
+        let line = format!("note     {}: {note}", gateway.name).replace(char::is_control, "?");
+        text.extend([line.as_str(), "\n"]);
     }
     text
 }
