@@ -68,7 +68,8 @@ impl RerankRequest {
         model: &str,
         id: String,
     ) -> Result<TaskBody, InferenceError> {
-        let Self { api, version, document, count, returned, .. } = self;
+        let Self { api, version, document, count, returned, local_only, .. } = self;
+        let inference = inference.local_only(local_only);
         let model = inference.task_model(model, version.as_deref(), TaskRoute::Rerank)?;
         // These outlive the call, with which `room` ends.
         let returned_bytes = returned.iter().map(String::len).sum();

@@ -197,6 +197,13 @@ impl<'a> Inference<'a> {
         &self.gateway.shared
     }
 
+    /// The same, and kept from upstreams if the body's `local_only` says so.
+    #[must_use]
+    pub fn local_only(mut self, is_local_only: Option<bool>) -> Self {
+        self.envelope.is_local_only |= is_local_only == Some(true);
+        self
+    }
+
     pub(crate) fn over_http(self, state: &'a mut RequestState) -> Self {
         Self { state: Some(state), ..self }
     }

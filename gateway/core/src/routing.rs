@@ -8,6 +8,7 @@
 //! The inference service drives this. A model without a route never gets here, so nothing of it can leave the cluster.
 
 mod attempt;
+mod backoff;
 mod catalog;
 mod check;
 mod egress;

@@ -37,6 +37,8 @@ pub(super) struct TextHead {
     id: String,
     model: String,
     version: ModelVersion,
+    /// Who answers for a routed model. A stream's metadata cannot say it for each request.
+    source: Parameters,
 }
 
 impl TextHead {
@@ -50,11 +52,12 @@ impl TextHead {
             ..InferOutputTensor::default()
         };
         let last = ("triton_final_response".to_owned(), parameter(Parameter::Bool(is_last)));
+        let source = self.source.iter().map(|(name, value)| (name.clone(), parameter(value.clone())));
         ModelInferResponse {
             model_name: self.model.clone(),
             model_version: self.version.to_string(),
             id: self.id.clone(),
-            parameters: [last].into(),
+            parameters: source.chain([last]).collect(),
             outputs: vec![output],
             raw_output_contents: vec![bytes],
         }
@@ -99,9 +102,13 @@ impl CallState {
         let envelope = &mut inference.envelope;
         envelope.timeout = shorter(envelope.timeout, timeout);
         envelope.context.affinity = affinity.or(envelope.context.affinity.take());
-        let (request, head) = Self::text_request(&inference, decoded)?;
+        let (request, mut head) = Self::text_request(&inference, decoded)?;
         drop(message.room);
-        Ok(StreamedText { text: inference.generate(request).await?, head })
+        let text = inference.generate(request).await?;
+        if let Some(source) = text.flight().source {
+            source.write(&mut head.source);
+        }
+        Ok(StreamedText { text, head })
     }
 
     fn text_request(
@@ -126,7 +133,12 @@ impl CallState {
         let wanted = || invalid(format!("{INPUT} must be one element of BYTES, a UTF-8 string"));
         let prompt = to_raw_value(text.ok_or_else(wanted)?).expect("a text is JSON");
         let options = options(&params.parameters)?;
-        let head = TextHead { id, model: params.model.as_str().to_owned(), version: model.version };
+        let head = TextHead {
+            id,
+            model: params.model.as_str().to_owned(),
+            version: model.version,
+            source: Parameters::new(),
+        };
         let request = GenerationRequest::new(&model, &options, &Prompt::Text { prompt: &prompt })?;
         Ok((request, head))
     }

@@ -17,6 +17,7 @@ use lineside_gateway_core::{
     errors::invalid,
     gateway::Gateway,
     models::{self, PredictKind},
+    routing::Egress,
 };
 use lineside_jobs::Request;
 use lineside_wire::{Fault, ModelInfo, TENSORS_MAX, Task};
@@ -70,7 +71,9 @@ pub(crate) async fn resolve(
     }
     let models = models::described(gateway, name, version, Instant::now() + DESCRIBE_WITHIN).await;
     let Ok(model) = models::find(&models, name, version) else { return Ok(request) };
-    Ok(route(model, version, &request.body)?.unwrap_or(request))
+    let Some(mut routed) = route(model, version, &request.body)? else { return Ok(request) };
+    routed.headers.extend(request.headers.into_iter().filter(|(name, _)| Egress::is_header(name)));
+    Ok(routed)
 }
 
 fn has_text_task(model: &ModelInfo) -> bool {
@@ -88,11 +91,14 @@ fn route(model: &ModelInfo, version: Option<&str>, body: &Bytes) -> Result<Optio
     }
     let predict =
         |media, body| post(format!("{}/predict", model_path(model.name.as_str(), version)), media, body);
-    Ok(Some(match (PredictKind::of(model), fields) {
+    let mark = fields.as_ref().and_then(|fields| fields.get("local_only"));
+    let egress = Egress::default().forbid(mark.is_some_and(|mark| !matches!(mark.get(), "false" | "null")));
+    let mut request = match (PredictKind::of(model), fields) {
         (Some(PredictKind::Table), _) => predict("application/octet-stream", body.clone()),
         (Some(PredictKind::Text | PredictKind::Rerank), Some(mut fields)) => {
             // The sender's own name for the message is no input.
             fields.remove("id");
+            fields.remove("local_only");
             predict(JSON, encoded(&fields))
         }
         (Some(PredictKind::Text | PredictKind::Rerank), None) => predict("text/plain", body.clone()),
@@ -102,7 +108,9 @@ fn route(model: &ModelInfo, version: Option<&str>, body: &Bytes) -> Result<Optio
                 std::str::from_utf8(body).map_err(|_| or_encoding(body, invalid("the text is not UTF-8")))?;
             embeddings(model, version, Fields::from([("input".to_owned(), &*string(text))]))
         }
-    }))
+    };
+    request.headers.extend(egress.stored());
+    Ok(Some(request))
 }
 
 /// The fields of a JSON object; an array of strings counts as `texts`. `None` for anything else, such as a log line that

@@ -23,6 +23,7 @@ struct Request<'a> {
     input: &'a RawValue,
     dimensions: Option<u32>,
     truncate: Option<bool>,
+    local_only: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -31,6 +32,7 @@ struct OneRequest<'a> {
     model: Cow<'a, str>,
     #[serde(borrow)]
     prompt: &'a RawValue,
+    local_only: Option<bool>,
 }
 
 /// What `/api/embed` answers.
@@ -57,10 +59,11 @@ pub struct Embedding {
 pub(super) async fn embed(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     let begun = Instant::now();
     let (body, room) = ctx.json().await?;
-    let Request { model, input, dimensions, truncate } = read(&body)?;
+    let Request { model, input, dimensions, truncate, local_only } = read(&body)?;
     let input = body.slice_ref(input.get().as_bytes());
     let options = EmbedOptions { dimensions, truncate, prompt: None };
-    let vectors = Vectors::of(ctx.inference()?, room, named(&model), input, options).await?;
+    let inference = ctx.inference()?.local_only(local_only);
+    let vectors = Vectors::of(inference, room, named(&model), input, options).await?;
     let (embeddings, tokens) = vectors.numbers()?;
     let total_duration = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
     let answer =
@@ -70,12 +73,13 @@ pub(super) async fn embed(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, 
 
 pub(super) async fn embed_one(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     let (body, room) = ctx.json().await?;
-    let OneRequest { model, prompt } = read(&body)?;
+    let OneRequest { model, prompt, local_only } = read(&body)?;
     if !prompt.get().starts_with('"') {
         return Err(invalid("prompt must be a string: /api/embed takes several").into());
     }
     let input = body.slice_ref(prompt.get().as_bytes());
-    let vectors = Vectors::of(ctx.inference()?, room, named(&model), input, EmbedOptions::default()).await?;
+    let inference = ctx.inference()?.local_only(local_only);
+    let vectors = Vectors::of(inference, room, named(&model), input, EmbedOptions::default()).await?;
     let embedding = vectors.numbers()?.0.pop().unwrap_or_default();
     vectors.answer(&Embedding { embedding })
 }

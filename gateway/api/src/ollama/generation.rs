@@ -41,6 +41,7 @@ struct Common<'a> {
     format: Option<&'a RawValue>,
     #[serde(default, borrow)]
     think: Option<&'a RawValue>,
+    local_only: Option<bool>,
 }
 
 /// The `options` beside those of [`Sampling`](lineside_wire::Sampling). Any others are about Ollama's engine, and ignored.
@@ -54,6 +55,7 @@ struct Options {
     frequency_penalty: Option<f32>,
 
     stop: Option<Stops>,
+    local_only: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -88,7 +90,8 @@ struct Message {
 
 fn generation_options(json: Option<&RawValue>) -> Result<GenerationOptions, Fault> {
     let json = json.map_or("{}", RawValue::get).as_bytes();
-    let Options { num_predict, repeat_penalty, presence_penalty, frequency_penalty, stop } = read(json)?;
+    let Options { num_predict, repeat_penalty, presence_penalty, frequency_penalty, stop, local_only } =
+        read(json)?;
     Ok(GenerationOptions {
         max_tokens: num_predict.filter(|max| *max > 0),
         sampling: read(json)?,
@@ -96,6 +99,7 @@ fn generation_options(json: Option<&RawValue>) -> Result<GenerationOptions, Faul
         presence_penalty,
         frequency_penalty,
         stop,
+        local_only,
         ..GenerationOptions::default()
     })
 }
@@ -155,13 +159,13 @@ async fn answer<'p>(
     form: Form,
     prompt: impl FnOnce(bool) -> Option<Prompt<'p>>,
 ) -> Result<HttpResponse, Rejection> {
-    let Common { model: called, stream, options, format, think } = common;
+    let Common { model: called, stream, options, format, think, local_only } = common;
     if think.is_some_and(|think| !matches!(think.get(), "null" | "false")) {
         return Err(invalid(format!("{called} does not support thinking: leave out `think`")).into());
     }
     let (name, version) = named(&called);
     let shared = Arc::clone(ctx.shared());
-    let inference = ctx.inference()?;
+    let inference = ctx.inference()?.local_only(local_only);
     let model = inference.language_model(Some(name), version)?;
     let called = called.clone().into_owned();
     let Some(prompt) = prompt(model.capabilities.chats) else {

@@ -38,6 +38,7 @@ struct Fields<'a> {
     dimensions: Option<u32>,
     prompt_name: Option<String>,
     input_type: Option<String>,
+    local_only: Option<bool>,
 }
 
 /// A decoded request, over HTTP or JSON-RPC.
@@ -48,6 +49,7 @@ pub struct EmbeddingsRequest {
     input: Bytes,
     encoding: Encoding,
     options: EmbedOptions,
+    local_only: Option<bool>,
 }
 
 /// How vectors are written.
@@ -90,6 +92,7 @@ impl EmbeddingsRequest {
             input: json.slice_ref(fields.input.get().as_bytes()),
             encoding: encoding(fields.encoding_format.as_deref())?,
             options: EmbedOptions { dimensions: fields.dimensions, truncate: None, prompt },
+            local_only: fields.local_only,
         })
     }
 
@@ -98,7 +101,8 @@ impl EmbeddingsRequest {
     /// # Errors
     /// The model or the input is invalid, or the call fails.
     pub async fn run(self, inference: Inference<'_>, room: Reservation) -> Result<TaskBody, InferenceError> {
-        let Self { model, version, input, encoding, options } = self;
+        let Self { model, version, input, encoding, options, local_only } = self;
+        let inference = inference.local_only(local_only);
         let Vectors { done, items } =
             Vectors::of(inference, room, (&model, version.as_deref()), input, options).await?;
         done.encode(0, move |done| written(done, items, &model, encoding)).await

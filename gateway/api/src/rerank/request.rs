@@ -42,6 +42,7 @@ pub struct RerankRequest {
     pub(super) count: u32,
     /// The documents if the response repeats them, else empty.
     pub(super) returned: Vec<String>,
+    pub(super) local_only: Option<bool>,
 }
 
 #[derive(Serialize)]
@@ -94,6 +95,7 @@ impl RerankRequest {
             document,
             count: u32::try_from(documents.len()).unwrap_or(u32::MAX),
             returned: if returns { documents } else { Vec::new() },
+            local_only: fields.optional(&["local_only"])?,
         })
     }
 }

@@ -178,7 +178,10 @@ impl Inference<'_> {
             (Err(fault), Some(name))
                 if fault.code == FaultCode::ModelUnavailable && self.shared().routing.covers(name) =>
             {
-                (models::find(&models, name, version)?, TextModel::default())
+                let model = models::find(&models, name, version)?;
+                let known = model.engine.as_ref().and_then(|engine| engine.text);
+                // Nearly all models chat, and Ollama's prompts would otherwise miss their chat template.
+                (model, known.unwrap_or_else(|| TextModel { chats: true, ..TextModel::default() }))
             }
             (found, _) => found?,
         };
@@ -201,12 +204,13 @@ impl Inference<'_> {
     pub fn generations(mut self, model: &ModelName, count: u32) -> Result<Generations, InferenceError> {
         self.authorize(Some(model.as_str()))?;
         self.charge(model.as_str(), count)?;
-        let Envelope { timeout, stream_deadline, has_permit, .. } = self.envelope;
+        let Envelope { timeout, stream_deadline, has_permit, is_local_only, .. } = self.envelope;
         let left = stream_deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         Ok(Generations {
             gateway: Arc::clone(self.gateway),
             caller: self.caller.clone(),
             has_permit,
+            egress: self.caller.egress().forbid(is_local_only),
             is_job: self.envelope.job_timeout.is_some(),
             timeout: shorter(timeout, left),
             context: self.context(None),
@@ -219,6 +223,7 @@ pub struct Generations {
     gateway: Arc<Gateway>,
     caller: Caller,
     has_permit: bool,
+    egress: Egress,
     is_job: bool,
     timeout: Option<Duration>,
     context: CallContext,
@@ -259,7 +264,7 @@ impl Generations {
                 .await
                 .map(|stream| (TokenStream::Node(Box::new(stream)), None)),
             Some(route) => {
-                let started = self.start_routed(route, call, self.caller.egress().forbid(is_local_only));
+                let started = self.start_routed(route, call, self.egress.forbid(is_local_only));
                 Box::pin(started).await.map(|(stream, source)| (stream, Some(source)))
             }
         };

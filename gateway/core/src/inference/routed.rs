@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lineside_client::{InferCall, InferReply};
-use lineside_wire::{Fault, Task};
+use lineside_wire::{Fault, FaultCode, Task};
 
 use super::{Inference, InferenceError, infer_on_cluster};
 use crate::{
@@ -45,6 +45,11 @@ impl Inference<'_> {
         let answer = match infer_on_cluster(gateway, call).await {
             Ok((reply, room)) if !escalates => return Ok((reply, room, Arc::clone(&route.edge))),
             Ok((reply, room)) => (reply, room, Source::clone(&route.edge)),
+            Err(mut error) if is_sequence && error.fault.code == FaultCode::ModelNotFound => {
+                // The model lists have it, so "not found" alone would puzzle.
+                error.fault.message.push_str("; its route was not used: sequences are never routed");
+                return Err(error);
+            }
             Err(error) if !is_routable || error.is_out_of_memory => return Err(error),
             Err(error) => {
                 let fallback = Box::pin(fall_back(attempt, request, error.fault.clone()));

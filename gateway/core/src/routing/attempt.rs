@@ -11,9 +11,9 @@ use lineside_gateway_upstream::{
 };
 use lineside_wire::{
     CallContext, Executed, Fault, FaultCode, GenerateParams, GeneratedItem, InferParams, InferResult,
-    LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, PayloadBuilder, RunReport,
+    LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, PayloadBuilder, RunReport, TensorSpec,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{Miss, Route, Target};
 use crate::{
@@ -21,6 +21,7 @@ use crate::{
     errors::{excerpt, invalid, unknown_model},
     gateway::Gateway,
     inference::{infer_on_cluster, start_on_cluster},
+    models::find,
     shared::has_run,
 };
 
@@ -76,7 +77,9 @@ impl Attempt<'_> {
         payload: &PayloadBuilder,
     ) -> Result<(InferReply, Reservation), Miss> {
         let models = self.gateway.cluster.models();
-        let own = self.route.own(&models);
+        // A model that is not loaded now may still be described.
+        let unloaded = || find(&models, self.route.model.as_str(), None).ok();
+        let own = self.route.own(&models).or_else(|| unloaded().filter(|model| !model.inputs.is_empty()));
         // A full or absent edge has not looked at the request.
         let checked = match own {
             Some(own) => check_inputs(own, params),
@@ -161,21 +164,20 @@ impl Attempt<'_> {
     /// Starts a generation on `target`, and waits for its first token.
     pub(crate) async fn generate(self, target: &Target, call: &TextCall) -> Result<TokenStream, Miss> {
         let Gateway { cluster, shared, .. } = self.gateway;
+        let mut deadline = self.deadline;
+        if call.waits_for_reading {
+            let prefill =
+                PREFILL_PER_BYTE.saturating_mul(u32::try_from(call.prompt.len()).unwrap_or(u32::MAX));
+            deadline += prefill.min(shared.config().deadline_max.saturating_sub(call.patience));
+        }
         let Some(upstream) = &target.upstream else {
-            let params = GenerateParams { model: local_name(target)?, ..call.params.clone() };
-            let call = TextCall { params, known_at: None, ..call.clone() };
-            let stream = start_on_cluster(self.gateway, call).await.map_err(|error| error.fault)?;
-            return Ok(TokenStream::Node(Box::new(stream)));
+            return Ok(Self { deadline, ..self }.generate_locally(target, call).await?);
         };
         let mut context = self.context.clone();
         let span = shared.trace_call(&target.name, &mut context);
         // A stream holds one event at a time.
         let mut forwarding = self.forwarding(target, &context, &|_| Ok(()));
-        if call.waits_for_reading {
-            let prefill =
-                PREFILL_PER_BYTE.saturating_mul(u32::try_from(call.prompt.len()).unwrap_or(u32::MAX));
-            forwarding.deadline += prefill.min(shared.config().deadline_max.saturating_sub(call.patience));
-        }
+        forwarding.deadline = deadline;
         let outcome = upstream.generate(&call.params, &call.prompt, call.patience, forwarding).await;
         if let Some(span) = span {
             shared.traced_upstream(span, &upstream.config().name, outcome.as_ref().err());
@@ -184,6 +186,20 @@ impl Attempt<'_> {
             Ok(stream) => Ok(TokenStream::Upstream(Box::new(stream), shared.routing.own_id(&**cluster))),
             Err(error) => Err(self.miss(target, upstream, error).await),
         }
+    }
+
+    async fn generate_locally(self, target: &Target, call: &TextCall) -> Result<TokenStream, Fault> {
+        let late =
+            |code| Fault::new(code, format!("{} gave no token within the request's timeout", target.name));
+        if self.deadline <= Instant::now() {
+            return Err(late(FaultCode::DeadlineExceeded));
+        }
+        let params = GenerateParams { model: local_name(target)?, ..call.params.clone() };
+        let call = TextCall { params, known_at: None, ..call.clone() };
+        // The call's patience also counts between tokens, so it cannot be cut to the time that is left.
+        let started = timeout_at(self.deadline, start_on_cluster(self.gateway, call)).await;
+        let stream = started.map_err(|_| late(FaultCode::DeadlineExceededRunning))?;
+        Ok(TokenStream::Node(Box::new(stream.map_err(|error| error.fault)?)))
     }
 
     fn forwarding<'a>(
@@ -206,6 +222,9 @@ impl Attempt<'_> {
         if error.failure == UpstreamFailure::Missing {
             // So that `status` shows it.
             target.description.refresh_soon();
+        }
+        if error.failure == UpstreamFailure::Unauthorized {
+            target.backoff.reject_key(Instant::now());
         }
         // A job that was in flight when the link went down waits like the others, and loses no attempt.
         if self.is_job
@@ -230,9 +249,16 @@ fn unusable(target: &Target, problem: &str, executed: Executed) -> Fault {
 
 /// Rejects tensors that certainly do not fit the model's inputs. What depends on the server is left to it.
 fn check_inputs(model: &ModelInfo, params: &InferParams) -> Result<(), Fault> {
+    if model.engine.as_ref().is_some_and(|engine| engine.stateful) {
+        let text = "has a stateful model at one end of its route, and sequences are never routed";
+        return Err(invalid(format!("{} {text}: call the cluster that has the model", params.model)));
+    }
     if params.task.is_some() || model.inputs.is_empty() {
         return Ok(());
     }
+    // Other servers have optional inputs, and do not say which.
+    let is_absent = |spec: &&TensorSpec| params.inputs.iter().all(|input| input.name != spec.name);
+    let absent = model.inputs.iter().filter(|_| model.engine.is_some()).find(is_absent);
     for input in &params.inputs {
         let name = excerpt(&input.name);
         let Some(spec) = model.inputs.iter().find(|spec| spec.name == input.name) else {
@@ -259,5 +285,12 @@ fn check_inputs(model: &ModelInfo, params: &InferParams) -> Result<(), Fault> {
             )));
         }
     }
-    Ok(())
+    if let Some(spec) = absent {
+        return Err(invalid(format!("{} needs the input {:?}", params.model, excerpt(&spec.name))));
+    }
+    let is_unknown = |name: &&String| model.outputs.iter().all(|spec| spec.name != **name);
+    match params.outputs.iter().filter(|_| !model.outputs.is_empty()).find(is_unknown) {
+        Some(name) => Err(invalid(format!("{} has no output {:?}", params.model, excerpt(name)))),
+        None => Ok(()),
+    }
 }

@@ -109,7 +109,12 @@ impl Target {
 
     /// Renews the description if a response came from another version, which may have other labels.
     pub(super) async fn follow_version(&self, version: Option<ModelVersion>, deadline: Instant) {
-        let known = self.description.model().map(|model| model.version);
+        let described = self.description.model();
+        if described.as_deref().is_some_and(models::awaits_first_load) {
+            // It has been loaded now, and so its inputs and tasks are known.
+            self.description.refresh_soon();
+        }
+        let known = described.map(|model| model.version);
         if version.is_none() || version == known {
             return;
         }
@@ -141,6 +146,8 @@ impl Route {
         let described = self.stand_ins().find_map(|target| target.with_model(models, ModelInfo::clone));
         let is_ready = self.is_ready(models);
         let unavailable = || format!("its target {} does not answer: see `lineside upstreams`", first.name);
+        // Listed as READY, a model whose tasks nobody knows yet would seem to have none.
+        let awaits_load = described.as_ref().is_some_and(models::awaits_first_load);
         let ModelInfo { version, inputs, outputs, tasks, engine, .. } =
             described.unwrap_or_else(|| ModelInfo {
                 name: self.model.clone(),
@@ -156,7 +163,7 @@ impl Route {
         Some(ModelInfo {
             name: self.model.clone(),
             version,
-            state: if is_ready { ModelState::Ready } else { ModelState::Unavailable },
+            state: if is_ready && !awaits_load { ModelState::Ready } else { ModelState::Unavailable },
             reason: (!is_ready).then(unavailable),
             inputs,
             outputs,
@@ -164,6 +171,23 @@ impl Route {
             tasks,
             engine,
         })
+    }
+
+    /// Returns the versions of a model that no node could load, with the inputs and tasks of its stand-in.
+    fn with_stand_in(&self, models: &[ModelInfo]) -> Option<Arc<[ModelInfo]>> {
+        let versions = || models.iter().filter(|model| model.name == self.model);
+        if versions().any(|model| models::takes_requests(model) || !model.inputs.is_empty()) {
+            return None;
+        }
+        let other = self.stand_ins().find_map(|target| target.with_model(models, ModelInfo::clone))?;
+        let described = |own: &ModelInfo| ModelInfo {
+            name: own.name.clone(),
+            version: own.version,
+            state: own.state,
+            reason: own.reason.clone(),
+            ..other.clone()
+        };
+        Some(versions().map(described).collect())
     }
 
     /// Whether a target would answer now in place of the model.
@@ -184,8 +208,11 @@ impl Gateway {
     /// Returns a list in which to find this one model: cheaper than [`Self::models`].
     pub fn models_for(&self, name: &str) -> Arc<[ModelInfo]> {
         let models = self.cluster.models();
-        let routed = self.shared.routing.route(name).and_then(|route| route.listed(&models));
-        routed.map_or(models, |routed| Arc::new([routed]))
+        let Some(route) = self.shared.routing.route(name) else { return models };
+        if let Some(routed) = route.listed(&models) {
+            return Arc::new([routed]);
+        }
+        route.with_stand_in(&models).unwrap_or(models)
     }
 
     /// Whether a request for this listed model would be answered now, by a node or by a target.
@@ -203,7 +230,8 @@ impl Gateway {
         // Half of an upstream's concurrency stays free for callers who wait.
         let capacity = |target: &Target| match &target.upstream {
             Some(upstream) => {
-                upstream.capacity().saturating_sub(upstream.config().concurrency_max as usize / 2)
+                let free = upstream.capacity().saturating_sub(upstream.config().concurrency_max as usize / 2);
+                free.min(target.backoff.jobs_max(Instant::now()))
             }
             None => self.cluster.sessions(&target.name).spare(),
         };

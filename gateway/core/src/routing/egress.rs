@@ -45,6 +45,11 @@ impl Egress {
         self.headers().filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())))
     }
 
+    /// Whether a job's header is one of [`Self::stored`].
+    pub fn is_header(name: &str) -> bool {
+        LOCAL_ONLY == name || HOPS == name
+    }
+
     /// The same, and local-only if `is_local_only`.
     #[must_use]
     pub const fn forbid(self, is_local_only: bool) -> Self {

@@ -25,9 +25,6 @@ const MARGIN_MAX: Duration = Duration::from_millis(250);
 /// Longest time that the edge's prediction waits for its job to be stored.
 const SUBMIT_WITHIN: Duration = Duration::from_millis(500);
 
-/// Shortest pause of a job whose target cannot take it: each look reads its image from the disk.
-const JOB_PAUSE_MS: u64 = 5_000;
-
 /// The job's side of an escalation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Escalation {
@@ -59,8 +56,18 @@ impl Escalation {
                 format!("{} was not asked: {why}", self.target),
             ));
         }
+        let pause = |fault: Fault| {
+            let pause = target.backoff.fail(Instant::now()).as_millis();
+            let wait = fault.retry_after_ms.unwrap_or_default().max(u64::try_from(pause).unwrap_or(u64::MAX));
+            fault.retry_after_ms(wait)
+        };
+        if target.backoff.jobs_max(Instant::now()) == 0 {
+            let text = format!("{} was not asked: it has just rejected this gateway's key", self.target);
+            return Err(pause(Fault::new(FaultCode::Unreachable, text)));
+        }
         match attempt.infer(target, request.params, request.payload).await {
             Ok((reply, room)) => {
+                target.backoff.succeed();
                 target.count_answer(self.reason);
                 target.count_comparison(decision(&reply).await == self.decision);
                 let source = Source::of_reply(target, self.reason, &reply);
@@ -68,8 +75,7 @@ impl Escalation {
             }
             Err(miss) => {
                 target.count_failure();
-                let wait = miss.fault.retry_after_ms.unwrap_or_default().max(JOB_PAUSE_MS);
-                Err(miss.fault.retry_after_ms(wait))
+                Err(pause(miss.fault))
             }
         }
     }

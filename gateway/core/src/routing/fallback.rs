@@ -107,7 +107,7 @@ impl<'a> Fallback<'a> {
     }
 
     /// Records that the last target gave no response.
-    pub(crate) fn missed(&mut self, miss: Miss) {
+    pub(crate) fn missed(&mut self, mut miss: Miss) {
         if !miss.is_skip {
             self.last_reasons = miss.reasons;
             if miss.reasons.is_empty() {
@@ -119,6 +119,9 @@ impl<'a> Fallback<'a> {
         if miss.reasons.is_empty() && !miss.is_skip
             || self.miss.as_ref().is_none_or(|kept| weight(kept) <= weight(&miss))
         {
+            if let Some(kept) = self.miss.as_ref().filter(|_| miss.fault.executed == Executed::No) {
+                miss.fault.executed = kept.fault.executed;
+            }
             self.miss = Some(miss);
         }
     }
@@ -126,7 +129,7 @@ impl<'a> Fallback<'a> {
     /// Returns the fault for the caller.
     pub(crate) fn into_fault(self) -> Fault {
         let Miss { fault: edge, reasons, .. } = self.edge;
-        let Some(Miss { fault: target, is_skip, .. }) = self.miss else {
+        let Some(Miss { fault: target, is_skip, reasons: target_reasons }) = self.miss else {
             return match self.prohibition {
                 Some(why) => {
                     Fault { message: format!("{}; no upstream was tried: {why}", edge.message), ..edge }
@@ -140,7 +143,9 @@ impl<'a> Fallback<'a> {
         }
         // `executed: no` and 503 promise that nothing ran.
         let has_run = edge.executed == Executed::No && target.executed != Executed::No;
-        if has_run || reasons == [Reason::Context] && !is_skip {
+        // After a 503, clients and jobs would send what the target has rejected again and again.
+        let is_invalid = reasons.contains(&Reason::Missing) && target_reasons.is_empty();
+        if has_run || (is_invalid || reasons == [Reason::Context]) && !is_skip {
             return Fault {
                 message: format!("{}; the edge had failed: {}", target.message, edge.message),
                 ..target
@@ -214,6 +219,22 @@ mod tests {
         let (_, fault) =
             walk(&route, Egress::default(), FaultCode::Busy, &[FaultCode::Lost, FaultCode::Busy]);
         assert_eq!((fault.code, fault.executed), (FaultCode::Lost, Executed::Maybe));
+    }
+
+    #[test]
+    fn a_rejection_does_not_hide_that_an_earlier_target_may_have_run_the_request() {
+        let route = route(&[("hq/a", &[Reason::Missing]), ("hq/b", &[Reason::Missing])]);
+        let faults = [FaultCode::Lost, FaultCode::InvalidParams];
+        let (_, fault) = walk(&route, Egress::default(), FaultCode::ModelNotFound, &faults);
+        assert_eq!((fault.code, fault.executed), (FaultCode::InvalidParams, Executed::Maybe));
+    }
+
+    #[test]
+    fn what_the_stand_in_rejects_is_not_to_be_sent_again() {
+        let route = route(&[("hq/a", &[Reason::Missing, Reason::Full])]);
+        let code = |edge| walk(&route, Egress::default(), edge, &[FaultCode::InvalidParams]).1.code;
+        assert_eq!(code(FaultCode::ModelUnavailable), FaultCode::InvalidParams);
+        assert_eq!(code(FaultCode::Busy), FaultCode::Busy);
     }
 
     #[test]

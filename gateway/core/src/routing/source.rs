@@ -64,7 +64,7 @@ impl Source {
     }
 
     /// Writes it into the parameters of a response, over what another cluster has written there.
-    pub(crate) fn write(&self, parameters: &mut Parameters) {
+    pub fn write(&self, parameters: &mut Parameters) {
         parameters.insert(SOURCE_PARAMETER.to_owned(), Parameter::Text(self.name.clone()));
         if self.is_unsure {
             parameters.insert(UNSURE.to_owned(), Parameter::Bool(true));

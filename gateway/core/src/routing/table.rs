@@ -17,7 +17,7 @@ use lineside_gateway_upstream::{
 };
 use lineside_wire::{ModelInfo, ModelName, ModelState, Task};
 
-use super::{Source, catalog::Description};
+use super::{Source, backoff::JobBackoff, catalog::Description};
 use crate::models;
 
 #[derive(Default)]
@@ -43,6 +43,7 @@ pub(crate) struct Target {
     /// `None` is the cluster itself.
     pub(crate) upstream: Option<Arc<Upstream>>,
     pub(super) description: Description,
+    pub(super) backoff: JobBackoff,
     /// What was wrong with its last response or job, if the upstream's own status does not show it.
     pub(super) last_problem: ArcSwapOption<String>,
     counts: Arc<TargetCounts>,
@@ -115,6 +116,7 @@ impl Route {
                 name,
                 upstream,
                 description: Description::default(),
+                backoff: JobBackoff::default(),
                 last_problem: ArcSwapOption::empty(),
                 counts: before.map(|known| Arc::clone(&known.counts)).unwrap_or_default(),
             }))
