@@ -11,6 +11,7 @@ mod conversation;
 mod generation;
 mod options;
 mod routed;
+mod routed_text;
 mod task;
 
 use std::{sync::Arc, time::Duration};

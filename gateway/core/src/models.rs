@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use lineside_client::InferCall;
 use lineside_wire::{
-    CallContext, Fault, FaultCode, InferParams, ModelInfo, ModelParams, ModelState, ModelVersion, Parameters,
-    PayloadBuilder, Task, TaskInfo,
+    CallContext, Fault, FaultCode, InferParams, ModelInfo, ModelName, ModelParams, ModelState, ModelVersion,
+    Parameters, PayloadBuilder, Standing, Task, TaskInfo,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -39,6 +39,16 @@ pub fn find<'a>(models: &'a [ModelInfo], name: &str, version: Option<&str>) -> R
 /// before they send one would else wait for each other's.
 pub fn takes_requests(model: &ModelInfo) -> bool {
     model.state == ModelState::Ready || model.engine.as_ref().is_some_and(|engine| engine.on_demand)
+}
+
+/// How many nodes can write texts by this model now, and one at least.
+pub fn nodes_of(cluster: &dyn Cluster, model: &ModelName) -> usize {
+    let rows = cluster.members().members;
+    let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+    let members = present.filter_map(|row| row.member.as_ref());
+    let members = members.filter(|member| !member.draining && !member.cordoned);
+    let serves = |known: &ModelInfo| known.name == *model && known.state == ModelState::Ready;
+    members.filter(|member| member.models.iter().any(serves)).count().max(1)
 }
 
 /// What a model's [`Task::Predict`] takes.

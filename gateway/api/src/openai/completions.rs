@@ -13,14 +13,14 @@ use futures_util::{
 use http::StatusCode;
 use lineside_gateway_core::{
     auth::Permission,
-    cluster::Cluster,
     encoding,
     errors::{Rejection, invalid},
     inference::{GenerationOptions, GenerationRequest, Prompt},
+    models::nodes_of,
     request_context::RequestContext,
     response::{HttpResponse, event},
 };
-use lineside_wire::{Fault, GeneratedItem, ModelInfo, ModelName, ModelState, Standing};
+use lineside_wire::{Fault, GeneratedItem};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -127,16 +127,6 @@ async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<HttpResponse
         HttpResponse::text(StatusCode::OK, "application/json", head.whole(&whole))
     };
     Ok(flight.into_iter().fold(answer, HttpResponse::by))
-}
-
-/// How many nodes can write texts by this model now, and one at least.
-fn nodes_of(cluster: &dyn Cluster, model: &ModelName) -> usize {
-    let rows = cluster.members().members;
-    let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
-    let members = present.filter_map(|row| row.member.as_ref());
-    let members = members.filter(|member| !member.draining && !member.cordoned);
-    let serves = |known: &ModelInfo| known.name == *model && known.state == ModelState::Ready;
-    members.filter(|member| member.models.iter().any(serves)).count().max(1)
 }
 
 /// How many likely tokens are told beside each. `logprobs` is a flag of a chat, and a number of a plain request.

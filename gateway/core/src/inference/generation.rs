@@ -22,7 +22,7 @@ use super::{
     conversation::Conversation,
     options::{Document, GenerationOptions, Prompt},
     permit,
-    routed::is_pinned,
+    routed_text::RoutedText,
 };
 use crate::{
     auth::Caller,
@@ -30,7 +30,7 @@ use crate::{
     gateway::Gateway,
     metrics::{Outcome, Pending},
     models,
-    routing::{Attempt, Egress, Fallback, Route, Source, TokenStream},
+    routing::{EdgeText, Egress, Source, TokenStream},
     shared::{Permit, Shared, shorter},
 };
 
@@ -149,6 +149,7 @@ pub struct Generation {
     conversation: Option<(Conversation, String)>,
     _permit: Option<Permit>,
     _pending: Pending,
+    _edge: Option<EdgeText>,
 }
 
 impl Inference<'_> {
@@ -262,13 +263,15 @@ impl Generations {
         let started = match &route {
             None => start_on_cluster(&self.gateway, call)
                 .await
-                .map(|stream| (TokenStream::Node(Box::new(stream)), None)),
+                .map(|stream| (TokenStream::Node(Box::new(stream)), None, None)),
             Some(route) => {
-                let started = self.start_routed(route, call, self.egress.forbid(is_local_only));
-                Box::pin(started).await.map(|(stream, source)| (stream, Some(source)))
+                let egress = self.egress.forbid(is_local_only);
+                let text = RoutedText { gateway: &self.gateway, route, egress, is_job: self.is_job, rows };
+                Box::pin(text.start(call)).await.map(|(stream, source, edge)| (stream, Some(source), edge))
             }
         };
-        let (stream, source) = started.inspect_err(|error| error.count(shared, &model, route.is_some()))?;
+        let (stream, source, edge) =
+            started.inspect_err(|error| error.count(shared, &model, route.is_some()))?;
         // Only the model's own nodes keep its KV cache.
         let conversation =
             conversation.filter(|_| source.as_ref().is_none_or(|source| source.reason.is_none()));
@@ -281,42 +284,8 @@ impl Generations {
             conversation: conversation.map(|conversation| (conversation, String::new())),
             _permit: permit,
             _pending: pending,
+            _edge: edge,
         })
-    }
-
-    /// Tries the edge and then the targets, each until its first token. After that the source never changes.
-    async fn start_routed(
-        &self,
-        route: &Route,
-        call: TextCall,
-        egress: Egress,
-    ) -> Result<(TokenStream, Arc<Source>), InferenceError> {
-        route.count_request();
-        let deadline = Instant::now() + call.patience;
-        let error = match start_on_cluster(&self.gateway, call.clone()).await {
-            Ok(stream) => return Ok((TokenStream::Node(Box::new(stream)), Arc::clone(&route.edge))),
-            Err(error) if is_pinned(&self.gateway, route, call.params.version.is_some()) => {
-                return Err(error);
-            }
-            Err(error) => error,
-        };
-
-        let (gateway, context) = (&*self.gateway, &self.context);
-        let attempt = Attempt { gateway, route, deadline, context, hops: egress.hops, is_job: self.is_job };
-        let mut fallback = Fallback::new(route, egress, error.fault.clone());
-        while let Some((target, reason)) = fallback.next_target() {
-            match attempt.generate(target, &call).await {
-                Ok(stream) => {
-                    target.count_answer(reason);
-                    return Ok((stream, Arc::new(Source::of(target, reason))));
-                }
-                Err(miss) => {
-                    target.count_failure();
-                    fallback.missed(miss);
-                }
-            }
-        }
-        Err(InferenceError { fault: fallback.into_fault(), ..error })
     }
 }
 

@@ -33,6 +33,21 @@ pub(crate) struct Route {
     /// The source of nearly all its responses, made once.
     pub(crate) edge: Arc<Source>,
     requests: Arc<AtomicU64>,
+    /// This gateway's generations that the model's own nodes are running or have queued.
+    edge_texts: Arc<AtomicU64>,
+}
+
+/// Counts as one of a route's generations on the edge until it is dropped.
+pub(crate) struct EdgeText {
+    count: Arc<AtomicU64>,
+    /// How many others there were when it began.
+    pub(crate) ahead: u64,
+}
+
+impl Drop for EdgeText {
+    fn drop(&mut self) {
+        self.count.fetch_sub(1, Relaxed);
+    }
 }
 
 /// One alternative to a route's model.
@@ -126,11 +141,16 @@ impl Route {
             targets: config.targets.iter().filter_map(target).collect(),
             edge: Arc::new(Source::edge()),
             requests: before.map(|route| Arc::clone(&route.requests)).unwrap_or_default(),
+            edge_texts: before.map(|route| Arc::clone(&route.edge_texts)).unwrap_or_default(),
         }
     }
 
     pub(crate) fn count_request(&self) {
         self.requests.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn begin_text(&self) -> EdgeText {
+        EdgeText { count: Arc::clone(&self.edge_texts), ahead: self.edge_texts.fetch_add(1, Relaxed) }
     }
 
     pub(crate) fn target(&self, name: &str) -> Option<&Arc<Target>> {

@@ -1,0 +1,104 @@
+//! Generations by a model that has a route: the edge and then its targets, each until its first token. After that the
+//! source never changes.
+
+use std::sync::Arc;
+
+use lineside_client::TextCall;
+use lineside_gateway_upstream::config::Reason;
+use lineside_wire::{Executed, Fault, FaultCode};
+use tokio::time::{Instant, timeout_at};
+
+use super::{InferenceError, routed::is_pinned, start_on_cluster};
+use crate::{
+    gateway::Gateway,
+    models::nodes_of,
+    routing::{Attempt, EdgeText, Egress, Fallback, Route, Source, TokenStream},
+};
+
+/// A generation that has begun, with its place on the edge if it runs there.
+type Started = (TokenStream, Arc<Source>, Option<EdgeText>);
+
+/// What decides where one generation runs.
+#[derive(Clone, Copy)]
+pub(super) struct RoutedText<'a> {
+    pub(super) gateway: &'a Gateway,
+    pub(super) route: &'a Route,
+    pub(super) egress: Egress,
+    pub(super) is_job: bool,
+    /// Texts that a node writes at once; 0 if that is not known.
+    pub(super) rows: u32,
+}
+
+impl RoutedText<'_> {
+    pub(super) async fn start(self, call: TextCall) -> Result<Started, InferenceError> {
+        self.route.count_request();
+        let deadline = Instant::now() + call.patience;
+        let is_routable = !is_pinned(self.gateway, self.route, call.params.version.is_some());
+        let mut place = self.route.begin_text();
+        // A node cannot know how long a text will wait, so it queues it until no time is left for a target.
+        let overflows = is_routable && self.would_wait(&place, &call);
+        let mut may_have_run = None;
+        if overflows {
+            drop(place);
+            let busy = Fault::new(FaultCode::Busy, "the model is writing as many texts as it can at once");
+            match self.fall_back(&call, deadline, busy).await {
+                Ok(started) => return Ok(started),
+                Err(fault) if deadline <= Instant::now() => return Err(fault.into()),
+                // It is queued after all, as it would be without a route.
+                Err(fault) => may_have_run = (fault.executed != Executed::No).then_some(fault),
+            }
+            place = self.route.begin_text();
+        }
+        let edge = start_on_cluster(self.gateway, call.clone());
+        let started = if overflows && !call.waits_for_reading {
+            // The call's patience also counts between tokens, so it cannot be cut to the time that is left.
+            let late = |_| Fault::new(FaultCode::DeadlineExceededRunning, "no token came within the timeout");
+            timeout_at(deadline, edge).await.map_err(late)?
+        } else {
+            edge.await
+        };
+        let error = match started {
+            Ok(stream) => {
+                return Ok((TokenStream::Node(Box::new(stream)), Arc::clone(&self.route.edge), Some(place)));
+            }
+            Err(error) if !is_routable => return Err(error),
+            Err(error) => error,
+        };
+        drop(place);
+        let fallen_back = self.fall_back(&call, deadline, error.fault.clone()).await;
+        fallen_back.map_err(|fault| {
+            let earlier = may_have_run.filter(|_| fault.executed == Executed::No);
+            InferenceError { fault: earlier.unwrap_or(fault), ..error }
+        })
+    }
+
+    /// Whether this gateway alone keeps all the model's nodes busy, and a target would take the overflow.
+    fn would_wait(self, place: &EdgeText, call: &TextCall) -> bool {
+        let rows = u64::from(self.rows);
+        // The list of members is costly, so it comes last.
+        !self.is_job
+            && 0 < rows
+            && rows <= place.ahead
+            && self.route.targets.iter().any(|target| target.is_for(Reason::Full))
+            && rows.saturating_mul(nodes_of(&*self.gateway.cluster, &call.params.model) as u64) <= place.ahead
+    }
+
+    async fn fall_back(self, call: &TextCall, deadline: Instant, edge: Fault) -> Result<Started, Fault> {
+        let Self { gateway, route, egress, is_job, .. } = self;
+        let attempt = Attempt { gateway, route, deadline, context: &call.context, hops: egress.hops, is_job };
+        let mut fallback = Fallback::new(route, egress, edge);
+        while let Some((target, reason)) = fallback.next_target() {
+            match attempt.generate(target, call).await {
+                Ok(stream) => {
+                    target.count_answer(reason);
+                    return Ok((stream, Arc::new(Source::of(target, reason)), None));
+                }
+                Err(miss) => {
+                    target.count_failure();
+                    fallback.missed(miss);
+                }
+            }
+        }
+        Err(fallback.into_fault())
+    }
+}
