@@ -73,7 +73,7 @@ impl ErrorResponse<'_> {
                 ..quoting(Rejected, Health::Healthy, "rejected the request as too large")
             },
             // llama.cpp sends 501 for embeddings that are not enabled. Such requests must not open the circuit breaker.
-            400..500 | 501 => quoting(Rejected, Health::Healthy, "rejected the request"),
+            400..=499 | 501 => quoting(Rejected, Health::Healthy, "rejected the request"),
             // The timeout may be the caller's, which Lineside is told.
             504 if json["executed"].is_string() => quoting(Timeout, Health::Unknown, "timed out"),
             504 => quoting(Timeout, Health::Failing, "timed out"),

@@ -39,7 +39,7 @@ pub(super) fn json(
         "run_us": micros(answer.ran),
         "total_us": micros(took),
     });
-    for field in ["source", "reason"] {
+    for field in ["source", "reason", "job"] {
         if let Some(value) = routed(answer, field) {
             document[field] = value.into();
         }
@@ -79,6 +79,7 @@ pub(super) fn text(
     if is_unsure(answer) {
         lines.push("the prediction is unsure".to_owned());
     }
+    lines.extend(routed(answer, "job").map(|job| format!("job {job} asks for a second opinion")));
     lines.join("\n") + "\n"
 }
 

@@ -88,7 +88,6 @@ impl Attempt<'_> {
         checked?;
         let mismatch = || target.mismatch(own?, &models, params.task);
         if let Some(mismatch) = mismatch() {
-            target.description.refresh_soon();
             return Err(unusable(target, &mismatch, Executed::No).into());
         }
         let (mut reply, room) = match &target.upstream {
@@ -119,7 +118,7 @@ impl Attempt<'_> {
             deadline: self.deadline,
             context: self.context.clone(),
         };
-        infer_on_cluster(self.gateway, call).await.map_err(|error| error.fault)
+        infer_on_cluster(self.gateway, &call).await.map_err(|error| error.fault)
     }
 
     async fn infer_upstream(

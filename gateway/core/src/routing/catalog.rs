@@ -70,8 +70,12 @@ impl Target {
         let mut pause = PAUSE_MIN;
         loop {
             if self.description.model().is_some() && self.description.error().is_none() {
+                let since = Instant::now();
                 self.description.stale.notified().await;
-                pause = PAUSE_MIN;
+                // A lasting mismatch makes it stale again and again, and backs off too.
+                if since.elapsed() > PAUSE_MAX {
+                    pause = PAUSE_MIN;
+                }
             }
             // While the link is down, nothing is sent, and so there is no reason to wait longer.
             if self.is_reachable() {
@@ -79,7 +83,8 @@ impl Target {
                 sleep(pause).await;
                 pause = PAUSE_MAX.min(2 * pause);
             } else {
-                sleep(PAUSE_MIN).await;
+                pause = PAUSE_MIN;
+                sleep(pause).await;
                 self.description.refresh_soon();
             }
         }

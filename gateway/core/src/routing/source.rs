@@ -14,6 +14,7 @@ const JOB: HeaderName = HeaderName::from_static("x-lineside-job");
 
 const SOURCE_PARAMETER: &str = "lineside_source";
 const REASON_PARAMETER: &str = "lineside_reason";
+const JOB_PARAMETER: &str = "lineside_job";
 
 const EDGE: &str = "edge";
 
@@ -66,6 +67,7 @@ impl Source {
     /// Writes it into the parameters of a response, over what another cluster has written there.
     pub fn write(&self, parameters: &mut Parameters) {
         parameters.insert(SOURCE_PARAMETER.to_owned(), Parameter::Text(self.name.clone()));
+        parameters.extend(self.job.clone().map(|job| (JOB_PARAMETER.to_owned(), Parameter::Text(job))));
         if self.is_unsure {
             parameters.insert(UNSURE.to_owned(), Parameter::Bool(true));
         }

@@ -230,7 +230,10 @@ impl Target {
         models: &[ModelInfo],
         task: Option<Task>,
     ) -> Option<String> {
-        self.with_model(models, |model| conform::models(own, model, task).err())?
+        let mismatch = self.with_model(models, |model| conform::models(own, model, task).err())??;
+        // No request goes there now, so only a new description can show that the upstream was corrected.
+        self.description.refresh_soon();
+        Some(mismatch)
     }
 
     pub(crate) fn count_answer(&self, reason: Reason) {
