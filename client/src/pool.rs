@@ -96,6 +96,16 @@ impl Pool<Mesh> {
     ) -> BoxFuture<'_, Result<InferReply, CallError>> {
         Box::pin(async move { self.infer_by(&tries, call).await })
     }
+
+    /// As [`Self::infer_boxed`], for a caller that needs the call again if it fails.
+    pub fn infer_borrowed<'a>(
+        &'a self,
+        tries: Arc<Tries>,
+        call: &'a InferCall,
+    ) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        self.budget.called(Instant::now().into_std());
+        Box::pin(async move { race::run(self, &tries, call).await })
+    }
 }
 
 impl<T: Transport> Pool<T> {

@@ -206,6 +206,8 @@ pub async fn collect(
         }
         reserved.grow(piece.len())?;
         bytes.extend_from_slice(&piece);
+        // So that the connection reads into the same buffer again, which is still in the cache.
+        drop(piece);
         match next(body, limits).await? {
             Some(more) => piece = more,
             None => return Ok((bytes.freeze().slice(skipped..), reserved)),

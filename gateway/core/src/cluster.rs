@@ -56,6 +56,11 @@ pub trait InferenceBackend {
     /// Dropping the future cancels the call: that is how a client that hung up frees its node.
     fn infer(&self, call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>>;
 
+    /// As [`Self::infer`], for a caller that needs the call again if it fails.
+    fn infer_borrowed<'a>(&'a self, call: &'a InferCall) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        self.infer(call.clone())
+    }
+
     /// Begins a text, on as many nodes as it takes. Dropping the stream ends the text.
     fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
         let reason = "this gateway cannot generate text".to_owned();

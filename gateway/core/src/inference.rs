@@ -263,21 +263,24 @@ impl<'a> Inference<'a> {
         let model = params.model.clone();
         let begun = Instant::now();
         let _pending = shared.metrics.pending(&model);
-        let call = InferCall { params, payload, deadline, context };
+        let mut call = InferCall { params, payload, deadline, context };
         let route = shared.routing.route(model.as_str());
         let outcome = match (&route, &self.envelope.escalation) {
             (None, None) => {
-                infer_on_cluster(self.gateway, call).await.map(|(reply, room)| (reply, room, None))
+                infer_on_cluster(self.gateway, &call).await.map(|(reply, room)| (reply, room, None))
             }
             (None, Some(escalation)) => return Err(escalation.without_route().into()),
-            (Some(route), _) => {
-                self.call_routed(route, call).await.map(|(reply, room, source)| (reply, room, Some(source)))
-            }
+            (Some(route), _) => self
+                .call_routed(route, &mut call)
+                .await
+                .map(|(reply, room, source)| (reply, room, Some(source))),
         };
         let (mut reply, room, source) =
             outcome.inspect_err(|error| error.count(shared, &model, route.is_some()))?;
         shared.metrics.inferred(Some(&model), Outcome::Answered(&reply.report, begun.elapsed()));
-        if let Some(source) = &source {
+        // Over HTTP a header says that the edge has answered, and the usual response stays as cheap as without a route.
+        if let Some(source) = source.as_ref().filter(|source| source.reason.is_some() || self.state.is_none())
+        {
             source.write(&mut reply.result.parameters);
         }
         let flight = Flight::from(&reply.report).with_source(source);
@@ -288,12 +291,16 @@ impl<'a> Inference<'a> {
 /// Runs a call on the cluster's nodes, traces it, and reserves memory for its response.
 pub(crate) async fn infer_on_cluster(
     gateway: &Gateway,
-    mut call: InferCall,
+    call: &InferCall,
 ) -> Result<(InferReply, Reservation), InferenceError> {
     let Gateway { cluster, shared, .. } = gateway;
-    let span = shared.trace_call(call.params.model.as_str(), &mut call.context);
+    // A traced call names its own span. The original stays as it is, for a route's targets.
+    let mut traced = call.context.traceparent.is_some().then(|| Box::new(call.clone()));
+    let span =
+        traced.as_mut().and_then(|call| shared.trace_call(call.params.model.as_str(), &mut call.context));
+    let call = traced.as_deref().unwrap_or(call);
     // The pool keeps the deadline. The grace only makes sure that no bug there holds a client for ever.
-    let reply = timeout_at(call.deadline + GRACE, cluster.infer(call));
+    let reply = timeout_at(call.deadline + GRACE, cluster.infer_borrowed(call));
     match reply.await.unwrap_or(Err(CallError::Late { attempts: 0, executed: Executed::Maybe })) {
         Ok(reply) => {
             if let Some(span) = span {

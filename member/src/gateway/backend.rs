@@ -79,6 +79,14 @@ impl InferenceBackend for ClusterBackend {
         self.pool.infer_boxed(self.policy.tries(), call)
     }
 
+    fn infer_borrowed<'a>(&'a self, call: &'a InferCall) -> BoxFuture<'a, Result<InferReply, CallError>> {
+        // A job's call gets another priority.
+        if self.in_background.load(Ordering::Relaxed) {
+            return self.infer(call.clone());
+        }
+        self.pool.infer_borrowed(self.policy.tries(), call)
+    }
+
     fn generate(&self, mut call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
         if self.in_background.load(Ordering::Relaxed) {
             call.context.priority = u8::MAX;

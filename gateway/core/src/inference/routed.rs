@@ -22,14 +22,17 @@ impl Inference<'_> {
     pub(super) async fn call_routed(
         &self,
         route: &Route,
-        call: InferCall,
+        call: &mut InferCall,
     ) -> Result<Sourced<Arc<Source>>, InferenceError> {
         let gateway = &**self.gateway;
-        let InferCall { mut params, payload, deadline, context } = call;
-        let egress = self.caller.egress().forbid(self.envelope.is_local_only).take(&mut params.parameters)?;
+
+        let egress =
+            self.caller.egress().forbid(self.envelope.is_local_only).take(&mut call.params.parameters)?;
+        let call = &*call;
+        let InferCall { params, payload, deadline, context } = call;
         let is_job = self.envelope.job_timeout.is_some();
-        let attempt = Attempt { gateway, route, deadline, context: &context, hops: egress.hops, is_job };
-        let request = Prediction { params: &params, payload: &payload, egress, owner: self.caller.owner() };
+        let attempt = Attempt { gateway, route, deadline: *deadline, context, hops: egress.hops, is_job };
+        let request = Prediction { params, payload, egress, owner: self.caller.owner() };
         // The rare paths are boxed, so that they do not enlarge the future of every request.
         if let Some(escalation) = &self.envelope.escalation {
             return Ok(shared(Box::pin(escalation.run(attempt, request)).await?));
@@ -39,10 +42,11 @@ impl Inference<'_> {
             context.session.is_some() || params.parameters.keys().any(|name| name.starts_with("sequence_"));
         let is_routable = !is_sequence && !is_pinned(gateway, route, params.version.is_some());
         let escalates = is_routable && params.task == Some(Task::Predict) && route.escalates();
-        let asked =
-            if escalates { route.prepared(&params, &gateway.cluster.models()) } else { params.clone() };
-        let call = InferCall { params: asked, payload: payload.clone(), deadline, context: context.clone() };
-        let answer = match infer_on_cluster(gateway, call).await {
+        let prepared = escalates.then(|| {
+            let params = route.prepared(params, &gateway.cluster.models());
+            Box::new(InferCall { params, ..call.clone() })
+        });
+        let answer = match infer_on_cluster(gateway, prepared.as_deref().unwrap_or(call)).await {
             Ok((reply, room)) if !escalates => return Ok((reply, room, Arc::clone(&route.edge))),
             Ok((reply, room)) => (reply, room, Source::clone(&route.edge)),
             Err(mut error) if is_sequence && error.fault.code == FaultCode::ModelNotFound => {
