@@ -18,8 +18,9 @@ use lineside_node_repository::{ClusterModels, VersionId};
 use lineside_node_tasks::{Request, split_report};
 use lineside_wire::{
     ANSWER_LIST_BYTES_MAX, CallContext, Fault, FaultCode, Health, InferParams, InferResult, LoadReport,
-    ModelInfo, ModelName, ModelParams, ModelsResult, NodeId, PayloadBuilder, RunReport, StatisticsParams,
-    StatisticsResult, Tensor, decode_part, join_tensors, method, shorten_models, split_pieces,
+    ModelInfo, ModelName, ModelParams, ModelsResult, NodeId, Parameter, PayloadBuilder, RunReport,
+    StatisticsParams, StatisticsResult, Tensor, decode_part, join_tensors, method, shorten_models,
+    split_pieces,
 };
 use tokio::time::Instant;
 use tracing::warn;
@@ -140,6 +141,7 @@ struct CallTerms {
     caller: Caller,
     arrived: Instant,
     deadline: Instant,
+    queued_until: Option<Instant>,
     priority: u8,
 }
 
@@ -272,15 +274,18 @@ impl NodeState {
     }
 
     /// Answers a call at once where that is possible, else gives it a place and hands it to the model's sessions.
-    pub(crate) fn infer_with(&self, model: &Model, params: InferParams, call: ModelCall) {
+    pub(crate) fn infer_with(&self, model: &Model, mut params: InferParams, call: ModelCall) {
         let ModelCall { caller, context, payload, deadline, arrived, reply } = call;
         let deadline = deadline.unwrap_or(arrived + CALL_TIME_MAX);
+        // Taken out first: it must not be part of the key of the response cache.
+        let queued_until =
+            queued_until(model, params.parameters.remove(InferParams::QUEUE_TIMEOUT).as_ref(), arrived);
         let checked = match fit(model, params, &context, payload, deadline) {
             Ok(CallCheck::Known(outputs)) => return self.answer_again(model, &outputs, arrived, reply),
             Ok(CallCheck::New(checked)) => checked,
             Err(fault) => return self.refuse(reply, &fault),
         };
-        let terms = CallTerms { caller, arrived, deadline, priority: context.priority };
+        let terms = CallTerms { caller, arrived, deadline, queued_until, priority: context.priority };
         let place = match self.admit(model, terms) {
             Ok(place) => place,
             Err(fault) => {
@@ -288,7 +293,7 @@ impl NodeState {
                 return self.refuse(reply, &fault);
             }
         };
-        let traits = traits(model, &checked, arrived, context.priority);
+        let traits = traits(model, &checked, terms);
         let CheckedCall { request, step, cache_key, deadline } = *checked;
         let late = Instant::from_std(traits.deadline);
         let job = QueuedRequest { request, step, cache_key, arrived, deadline, reply, place };
@@ -303,13 +308,13 @@ impl NodeState {
 
     fn admit(&self, model: &Model, terms: CallTerms) -> Result<Place, Fault> {
         let now = Instant::now();
-        let CallTerms { caller, arrived, deadline, priority } = terms;
+        let CallTerms { caller, deadline, queued_until, priority, .. } = terms;
         let remaining = deadline.saturating_duration_since(now);
         if remaining.is_zero() {
             let text = "the request timed out before the node could accept it; nothing was run";
             return Err(Fault::new(FaultCode::DeadlineExceeded, text));
         }
-        let patience = queued_until(model, arrived).map(|late| late.saturating_duration_since(now));
+        let patience = queued_until.map(|late| late.saturating_duration_since(now));
         let place_request = PlaceRequest { remaining, patience, priority, caller };
         let admit = || self.queue.admit(&model.lane, place_request, now);
         let place = admit().or_else(|refusal| match self.clear_abandoned(now) {
@@ -454,19 +459,25 @@ fn fit(
     Ok(CallCheck::New(Box::new(CheckedCall { request, step, cache_key, deadline })))
 }
 
-/// Until when a call may wait, where its model says so.
-fn queued_until(model: &Model, arrived: Instant) -> Option<Instant> {
+/// Until when a call may wait, where its model or its caller says so.
+fn queued_until(model: &Model, asked: Option<&Parameter>, arrived: Instant) -> Option<Instant> {
+    let asked = match asked {
+        Some(Parameter::Integer(micros)) => u64::try_from(*micros).ok().map(Duration::from_micros),
+        _ => None,
+    };
+    let longest = model.settings.queue.timeout.map(|longest| longest.0).into_iter().chain(asked).min()?;
     // One that is too long for the clock is none.
-    model.settings.queue.timeout.and_then(|longest| arrived.checked_add(longest.0))
+    arrived.checked_add(longest)
 }
 
 /// What of a call matters for its place among those that wait.
-fn traits(model: &Model, checked: &CheckedCall, arrived: Instant, priority: u8) -> RequestTraits {
+fn traits(model: &Model, checked: &CheckedCall, terms: CallTerms) -> RequestTraits {
+    let CallTerms { arrived, queued_until, priority, .. } = terms;
     let rows = match &checked.request {
         Request::Tensors { rows, .. } => *rows,
         Request::Task(_) => 1,
     };
-    let late = queued_until(model, arrived).map_or(checked.deadline, |late| late.min(checked.deadline));
+    let late = queued_until.map_or(checked.deadline, |late| late.min(checked.deadline));
     RequestTraits {
         rows,
         shape: model.info.batching.as_ref().and_then(|batching| shape(checked, batching.max_size)),

@@ -37,6 +37,7 @@ VARIANTS = {
     "boxes-all": ("yolo-boxes", "model.toml", "[predict]\nthreshold = 0.5\n"),
     "talk-short": ("talk", "model.toml", "[generate]\ntokens_max = 64\n"),
     "talk-tools": ("talk", "tokenizer_config.json", json.dumps(TOKENIZER | {"chat_template": CHAT_TEMPLATE})),
+    "slow-add-queued": ("slow-add", None, None),
     # Full with one request that runs and one that waits.
     "slow-add": ("slow-add", "model.toml", "[queue]\nmax = 1\n"),
 }

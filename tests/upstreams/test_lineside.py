@@ -8,7 +8,7 @@ import pytest
 import tritonclient.grpc as triton_grpc
 import tritonclient.http as triton_http
 from harness import ROOT, free_port
-from sites import SURE, TOOL, addends, client_of, route, source, target, tensor, total, upstream
+from sites import SURE, TOOL, Site, addends, client_of, route, source, target, tensor, total, upstream
 
 QUESTION = {"messages": [{"role": "user", "content": "abc"}], "max_tokens": 12, "temperature": 0}
 
@@ -181,3 +181,20 @@ def test_model_lists(edge, hq, to_hq):
     assert b'"remote"' in edge.get("/v2/models").body
     for models in (edge.call("/v2/repository/index", {}), edge.result("models.list")["models"], edge.command("models")):
         assert ("remote", "READY") in [(model["name"], model["state"]) for model in models]
+
+
+def test_a_first_burst_leaves_the_queue_in_time_for_the_upstream(tmp_path, hq):
+    """The node has not yet learnt how slow the model is, so it queues all the requests."""
+    body = addends()
+    body["inputs"].append(tensor("rounds", 10**9, "INT64"))
+    with Site(tmp_path, "line", ["slow-add-queued"]) as site, ThreadPoolExecutor(6) as pool:
+        site.configure([hq.upstream_of(site)], [route("slow-add-queued", "full", model="slow-add")])
+        # These keep the session and the head of the queue until the site is killed.
+        for _ in range(2):
+            pool.submit(site.infer, "slow-add-queued", body, {"X-Request-Timeout-Ms": "60000"})
+        site.wait_until(lambda: site.result("upstreams.list")["routes"][0]["requests"] == 2)
+        body = addends()
+        body["inputs"].append(tensor("rounds", 1, "INT64"))
+        response = site.infer("slow-add-queued", body, {"X-Request-Timeout-Ms": "8000"})
+        site.kill()
+        assert source(response) == ("hq/slow-add", "full")

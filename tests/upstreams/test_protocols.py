@@ -14,7 +14,7 @@ from sites import SURE, Site, addends, route, source, tensor, upstream
 LOCAL_ONLY = {"X-Lineside-Local-Only": "1"}
 CHAT = [{"role": "user", "content": "a"}]
 ONE_TOKEN = {"num_predict": 1}
-REQUESTS = {
+REQUESTS: dict[str, dict] = {
     "/v2/models/sum/generate": {"a": [1.0], "b": [2.0]},
     "/v2/models/writer/generate": {"text_input": "a", "max_tokens": 1},
     "/v1/completions": {"model": "writer", "prompt": "a", "max_tokens": 1},

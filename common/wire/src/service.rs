@@ -4,7 +4,14 @@ use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{CallContext, ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TaskOutput, TextModel};
+use crate::{
+    CallContext, InferParams, ModelInfo, ModelName, ModelVersion, NodeId, RolloutInfo, TaskOutput, TextModel,
+};
+
+impl InferParams {
+    /// Parameter: the longest time that the call may wait in a node's queue, in microseconds.
+    pub const QUEUE_TIMEOUT: &str = "queue_timeout_us";
+}
 
 impl CallContext {
     /// As `affinity`, this asks a member to pass the call to its gateway, although the caller has a member's identity.

@@ -33,7 +33,7 @@ pub use egress::Egress;
 pub(crate) use fallback::{Fallback, Miss};
 pub use source::Source;
 use table::RouteTable;
-pub(crate) use table::{EdgeText, Route, Target};
+pub(crate) use table::{EdgeCall, Route, Target};
 pub use table::{RouteStatus, TargetStatus};
 
 /// The upstreams and routes of one gateway.

@@ -30,7 +30,7 @@ use crate::{
     gateway::Gateway,
     metrics::{Outcome, Pending},
     models,
-    routing::{EdgeText, Egress, Source, TokenStream},
+    routing::{EdgeCall, Egress, Source, TokenStream},
     shared::{Permit, Shared, shorter},
 };
 
@@ -149,7 +149,7 @@ pub struct Generation {
     conversation: Option<(Conversation, String)>,
     _permit: Option<Permit>,
     _pending: Pending,
-    _edge: Option<EdgeText>,
+    _edge: Option<EdgeCall>,
 }
 
 impl Inference<'_> {

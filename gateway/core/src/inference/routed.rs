@@ -3,17 +3,21 @@
 use std::sync::Arc;
 
 use lineside_client::{InferCall, InferReply};
-use lineside_wire::{Fault, FaultCode, Task};
+use lineside_wire::{Fault, FaultCode, InferParams, Parameter, Task};
+use tokio::time::Instant;
 
 use super::{Inference, InferenceError, infer_on_cluster};
 use crate::{
     body::Reservation,
     gateway::Gateway,
     routing::{
-        Attempt, Fallback, Route, Source,
+        Attempt, Egress, Fallback, Route, Source,
         escalation::{self, Prediction},
     },
 };
+
+/// Calls of this gateway before which one gets a queue timeout. Behind fewer, the wait is short, and not worth the parameter.
+const QUEUE_AHEAD_MIN: u64 = 2;
 
 /// A response with its source.
 type Sourced<S> = (InferReply, Reservation, S);
@@ -28,25 +32,34 @@ impl Inference<'_> {
 
         let egress =
             self.caller.egress().forbid(self.envelope.is_local_only).take(&mut call.params.parameters)?;
-        let call = &*call;
-        let InferCall { params, payload, deadline, context } = call;
         let is_job = self.envelope.job_timeout.is_some();
-        let attempt = Attempt { gateway, route, deadline: *deadline, context, hops: egress.hops, is_job };
-        let request = Prediction { params, payload, egress, owner: self.caller.owner() };
         // The rare paths are boxed, so that they do not enlarge the future of every request.
         if let Some(escalation) = &self.envelope.escalation {
+            let (attempt, request) = self.for_targets(route, call, egress);
             return Ok(shared(Box::pin(escalation.run(attempt, request)).await?));
         }
         route.count_request();
+        let InferCall { params, context, .. } = &*call;
         let is_sequence =
             context.session.is_some() || params.parameters.keys().any(|name| name.starts_with("sequence_"));
         let is_routable = !is_sequence && !is_pinned(gateway, route, params.version.is_some());
         let escalates = is_routable && params.task == Some(Task::Predict) && route.escalates();
+        let place = route.begin_call();
+        // A node estimates the wait from past runs, and knows nothing at first. If it errs, time must be left for a target.
+        if place.ahead >= QUEUE_AHEAD_MIN && is_routable && !is_job && route.can_overflow(egress) {
+            let half = call.deadline.saturating_duration_since(Instant::now()) / 2;
+            let micros = Parameter::Integer(i64::try_from(half.as_micros()).unwrap_or(i64::MAX));
+            call.params.parameters.insert(InferParams::QUEUE_TIMEOUT.to_owned(), micros);
+        }
         let prepared = escalates.then(|| {
-            let params = route.prepared(params, &gateway.cluster.models());
+            let params = route.prepared(&call.params, &gateway.cluster.models());
             Box::new(InferCall { params, ..call.clone() })
         });
-        let answer = match infer_on_cluster(gateway, prepared.as_deref().unwrap_or(call)).await {
+        let outcome = infer_on_cluster(gateway, prepared.as_deref().unwrap_or(call)).await;
+        drop(place);
+        call.params.parameters.remove(InferParams::QUEUE_TIMEOUT);
+        let (attempt, request) = self.for_targets(route, call, egress);
+        let answer = match outcome {
             Ok((reply, room)) if !escalates => return Ok((reply, room, Arc::clone(&route.edge))),
             Ok((reply, room)) => (reply, room, Source::clone(&route.edge)),
             Err(mut error) if is_sequence && error.fault.code == FaultCode::ModelNotFound => {
@@ -65,6 +78,19 @@ impl Inference<'_> {
         } else {
             answer
         }))
+    }
+
+    fn for_targets<'a>(
+        &'a self,
+        route: &'a Route,
+        call: &'a InferCall,
+        egress: Egress,
+    ) -> (Attempt<'a>, Prediction<'a>) {
+        let InferCall { params, payload, deadline, context } = call;
+        let is_job = self.envelope.job_timeout.is_some();
+        let attempt =
+            Attempt { gateway: self.gateway, route, deadline: *deadline, context, hops: egress.hops, is_job };
+        (attempt, Prediction { params, payload, egress, owner: self.caller.owner() })
     }
 }
 

@@ -12,11 +12,11 @@ use super::{InferenceError, routed::is_pinned, start_on_cluster};
 use crate::{
     gateway::Gateway,
     models::nodes_of,
-    routing::{Attempt, EdgeText, Egress, Fallback, Route, Source, TokenStream},
+    routing::{Attempt, EdgeCall, Egress, Fallback, Route, Source, TokenStream},
 };
 
 /// A generation that has begun, with its place on the edge if it runs there.
-type Started = (TokenStream, Arc<Source>, Option<EdgeText>);
+type Started = (TokenStream, Arc<Source>, Option<EdgeCall>);
 
 /// What decides where one generation runs.
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ impl RoutedText<'_> {
         self.route.count_request();
         let deadline = Instant::now() + call.patience;
         let is_routable = !is_pinned(self.gateway, self.route, call.params.version.is_some());
-        let mut place = self.route.begin_text();
+        let mut place = self.route.begin_call();
         // A node cannot know how long a text will wait, so it queues it until no time is left for a target.
         let overflows = is_routable && self.would_wait(&place, &call);
         let mut may_have_run = None;
@@ -47,7 +47,7 @@ impl RoutedText<'_> {
                 // It is queued after all, as it would be without a route.
                 Err(fault) => may_have_run = (fault.executed != Executed::No).then_some(fault),
             }
-            place = self.route.begin_text();
+            place = self.route.begin_call();
         }
         let edge = start_on_cluster(self.gateway, call.clone());
         let started = if overflows && !call.waits_for_reading {
@@ -73,7 +73,7 @@ impl RoutedText<'_> {
     }
 
     /// Whether this gateway alone keeps all the model's nodes busy, and a target would take the overflow.
-    fn would_wait(self, place: &EdgeText, call: &TextCall) -> bool {
+    fn would_wait(self, place: &EdgeCall, call: &TextCall) -> bool {
         let rows = u64::from(self.rows);
         // The list of members is costly, so it comes last.
         !self.is_job

@@ -17,7 +17,7 @@ use lineside_gateway_upstream::{
 };
 use lineside_wire::{ModelInfo, ModelName, ModelState, Task};
 
-use super::{Source, backoff::JobBackoff, catalog::Description};
+use super::{Egress, Source, backoff::JobBackoff, catalog::Description};
 use crate::models;
 
 #[derive(Default)]
@@ -34,17 +34,17 @@ pub(crate) struct Route {
     pub(crate) edge: Arc<Source>,
     requests: Arc<AtomicU64>,
     /// This gateway's generations that the model's own nodes are running or have queued.
-    edge_texts: Arc<AtomicU64>,
+    edge_calls: Arc<AtomicU64>,
 }
 
-/// Counts as one of a route's generations on the edge until it is dropped.
-pub(crate) struct EdgeText {
+/// Counts as one of a route's calls on the edge until it is dropped.
+pub(crate) struct EdgeCall {
     count: Arc<AtomicU64>,
     /// How many others there were when it began.
     pub(crate) ahead: u64,
 }
 
-impl Drop for EdgeText {
+impl Drop for EdgeCall {
     fn drop(&mut self) {
         self.count.fetch_sub(1, Relaxed);
     }
@@ -141,7 +141,7 @@ impl Route {
             targets: config.targets.iter().filter_map(target).collect(),
             edge: Arc::new(Source::edge()),
             requests: before.map(|route| Arc::clone(&route.requests)).unwrap_or_default(),
-            edge_texts: before.map(|route| Arc::clone(&route.edge_texts)).unwrap_or_default(),
+            edge_calls: before.map(|route| Arc::clone(&route.edge_calls)).unwrap_or_default(),
         }
     }
 
@@ -149,8 +149,16 @@ impl Route {
         self.requests.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn begin_text(&self) -> EdgeText {
-        EdgeText { count: Arc::clone(&self.edge_texts), ahead: self.edge_texts.fetch_add(1, Relaxed) }
+    pub(crate) fn begin_call(&self) -> EdgeCall {
+        EdgeCall { count: Arc::clone(&self.edge_calls), ahead: self.edge_calls.fetch_add(1, Relaxed) }
+    }
+
+    /// Whether a target would take this request now if the edge were full.
+    pub(crate) fn can_overflow(&self, egress: Egress) -> bool {
+        let is_open = |upstream: &Arc<Upstream>| egress.prohibition().is_none() && upstream.capacity() > 0;
+        self.targets
+            .iter()
+            .any(|target| target.is_for(Reason::Full) && target.upstream.as_ref().is_none_or(is_open))
     }
 
     pub(crate) fn target(&self, name: &str) -> Option<&Arc<Target>> {
