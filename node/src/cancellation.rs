@@ -51,6 +51,8 @@ pub(crate) struct Slot(Mutex<State>);
 
 struct State {
     stopper: Arc<dyn Stopper>,
+    /// Of the sessions that the run has borrowed.
+    borrowed: Vec<Arc<dyn Stopper>>,
     /// Who waits for the run; empty between two runs. It keeps its memory for the next.
     running: Vec<RunningCall>,
     stopped: bool,
@@ -65,17 +67,34 @@ pub(crate) struct RunningCall {
 
 impl Slot {
     pub(crate) fn new(stopper: Arc<dyn Stopper>) -> Self {
-        Self(Mutex::new(State { stopper, running: Vec::new(), stopped: false }))
+        Self(Mutex::new(State { stopper, borrowed: Vec::new(), running: Vec::new(), stopped: false }))
     }
 
     /// Watches another session instead of the one before.
     pub(crate) fn renew(&self, stopper: Arc<dyn Stopper>) {
-        *self.lock() = State { stopper, running: Vec::new(), stopped: false };
+        *self.lock() = State { stopper, borrowed: Vec::new(), running: Vec::new(), stopped: false };
     }
 
     /// A run of these calls begins. It may be stopped once nobody waits for any of them.
     pub(crate) fn begin(&self, running: impl IntoIterator<Item = RunningCall>) {
         self.lock().running.extend(running);
+    }
+
+    /// Does part of the run on a borrowed session, which is stopped with the own one. `None` if that has happened already.
+    pub(crate) fn stopping_also<T>(&self, stopper: &Arc<dyn Stopper>, run: impl FnOnce() -> T) -> Option<T> {
+        let mut state = self.lock();
+        if state.stopped {
+            return None;
+        }
+        state.borrowed.push(Arc::clone(stopper));
+        drop(state);
+        let result = run();
+        let mut state = self.lock();
+        state.borrowed.retain(|other| !Arc::ptr_eq(other, stopper));
+        if state.stopped {
+            stopper.reset();
+        }
+        Some(result)
     }
 
     /// It has ended; true when it was stopped. The session can be used again.
@@ -103,6 +122,7 @@ impl Slot {
         }
         state.stopped = true;
         state.stopper.stop();
+        state.borrowed.iter().for_each(|stopper| stopper.stop());
         None
     }
 

@@ -24,6 +24,7 @@ mod wire;
 use std::{
     ffi::OsString,
     io,
+    num::NonZeroUsize,
     os::{fd::AsFd as _, unix::net::UnixStream},
     path::{Path, PathBuf},
     sync::{
@@ -42,7 +43,7 @@ use lineside_node_repository::{
 };
 use lineside_node_runtime::backend::{
     Backend, OpenError, OpenedSessions, Options, RunError, STACK_BYTES, Session, Stopper,
-    providers::is_device,
+    providers::{CPU, is_device},
 };
 use lineside_wire::{Isolation as WireIsolation, ModelInfo, ModelState, Tensor};
 use tokio::time::Instant;
@@ -228,6 +229,7 @@ impl Isolation {
     }
 
     fn relocate(&self, load: &Load, isolate: bool) -> Result<(), OpenError> {
+        // A wide session that the model does not gain from was dropped. It is the last, so the others keep their places.
         let sessions: Vec<_> = load.sessions.iter().filter_map(Weak::upgrade).collect();
         let begun = load.options.begin();
         let opened = self.open_at(isolate, &load.model, &load.options)?;
@@ -266,24 +268,32 @@ impl Isolation {
         let IsolationConfig { program, arguments, .. } = self.config.clone();
         let order = Order::new(&self.library, model, options, self.cache.as_deref());
         let options = Options { cache: self.cache.clone(), ..options.clone() };
-        let launch = Arc::new(Launch {
-            program,
-            arguments,
-            order,
-            options: options.clone(),
-            killed: Box::new(killed),
-        });
-        let start = || {
-            ProcessSession::start(Arc::clone(&launch)).map_err(|error| {
+        let launch = |order| {
+            let (program, arguments) = (program.clone(), arguments.clone());
+            Arc::new(Launch {
+                program,
+                arguments,
+                order,
+                options: options.clone(),
+                killed: Box::new(killed.clone()),
+            })
+        };
+        let narrow = launch(order.clone());
+        let start = |launch: &Arc<Launch>| {
+            ProcessSession::start(Arc::clone(launch)).map_err(|error| {
                 OpenError::Isolated(format!("a process of its own cannot be started: {error}"))
             })
         };
         // The first makes the file that all of them map; the others load it at once.
-        let mut first = start()?;
+        let mut first = start(&narrow)?;
         let OpenedModel { provider, warnings, .. } = first.opened().map_err(OpenError::Isolated)?;
         let mut sessions: Vec<Box<dyn Session>> = vec![Box::new(first)];
         let count = if options.one_on_device && is_device(&provider) { 1 } else { options.sessions };
-        let others: Vec<_> = (1..count).map(|_| start()).collect::<Result<_, _>>()?;
+        let wide = options
+            .wide_threads
+            .filter(|_| provider == CPU)
+            .map(|threads| launch(Order { threads, ..order }));
+        let others: Vec<_> = (1..count).map(|_| &narrow).chain(&wide).map(start).collect::<Result<_, _>>()?;
         for mut session in others {
             session.opened().map_err(OpenError::Isolated)?;
             sessions.push(Box::new(session));
@@ -321,6 +331,10 @@ impl Backend for Isolation {
 
     fn library(&self) -> String {
         self.engine.library()
+    }
+
+    fn physical_cores(&self) -> NonZeroUsize {
+        self.engine.physical_cores()
     }
 
     fn warms_up(&self) -> bool {

@@ -11,7 +11,8 @@
 //!
 //! Everything up to the place in the queue happens on the network's thread and takes microseconds; the run and its
 //! answer belong to the worker. Each version of a model has a fixed number of sessions, each session its own thread,
-//! which yields to the network's threads, so that a node that computes on every core still answers.
+//! which yields to the network's threads, so that a node that computes on every core still answers. A long request
+//! borrows the cores that are idle (`elastic`).
 //!
 //! Limits: a node's waiting calls ([`NodeConfig::queue_max`]), 60 seconds for a call without a deadline, 1,024
 //! versions that serve, 2 GiB of a model file, 256 tensors and 64 MiB a call each way, 16 waiting orders to load or
@@ -27,7 +28,7 @@
 //! **Invariants:** only `reload.rs` names `notify`. No other crate of the workspace names the four below this one. A call that
 //! was accepted is answered, whatever the backend does: a panic in it costs the calls of one run and one session, which is
 //! opened anew. A model that does not load is listed with its reason and changes nothing for the others. No lock is on the
-//! path of a call, but for a look-up among the sequences of a model with a state, in `pending_loads` for a model that is not
+//! path of a call, but for its session's, the look-up of a long run's time, a look-up among the sequences of a model with a state, in `pending_loads` for a model that is not
 //! loaded, and in `rollout` while a new version proves itself. This crate knows no gateway and no HTTP.
 //!
 //! ```no_run
@@ -65,6 +66,7 @@ mod batcher;
 mod cache;
 mod cancellation;
 mod demand;
+mod elastic;
 mod examine;
 pub mod fuzzing;
 mod in_process;

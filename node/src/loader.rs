@@ -32,6 +32,7 @@ use tracing::{debug, error, info, warn};
 
 use crate::{
     cancellation::Canceller,
+    elastic::Cores,
     loaded_models::LoadedModels,
     model::{Model, ThreadGuard},
     opening::ModelOpener,
@@ -75,6 +76,7 @@ pub(crate) struct Parts {
     pub(crate) opener: ModelOpener,
     pub(crate) loaded_models: Arc<LoadedModels>,
     pub(crate) watch: Arc<Canceller>,
+    pub(crate) cores: Arc<Cores>,
     pub(crate) queue_max: NonZeroUsize,
     pub(crate) orders: Receiver<Order>,
     pub(crate) control: ModelControl,

@@ -5,7 +5,7 @@ use std::{convert::Infallible, io, sync::Arc, thread, time::Duration};
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
 use lineside_node_generation::Generator;
 use lineside_node_repository::{Signature, VersionId, settings::Settings};
-use lineside_node_runtime::backend::{OpenError, STACK_BYTES, Session};
+use lineside_node_runtime::backend::{OpenError, STACK_BYTES, Session, providers::CPU};
 use lineside_node_tasks::Tasks;
 use lineside_wire::{EngineInfo, NodeId};
 
@@ -13,6 +13,7 @@ use crate::{
     batcher::WaitingRequest,
     cache::ResponseCache,
     cancellation::{Canceller, Slot, WatchedVersion},
+    elastic::{Cores, Instances},
     opening::ReadyVersion,
     queue::Lane,
     scheduler::Scheduler,
@@ -72,6 +73,7 @@ pub(crate) struct WorkerContext {
     /// Waiting calls of the whole node: no version can have more.
     pub(crate) queue_max: usize,
     pub(crate) watch: Arc<Canceller>,
+    pub(crate) cores: Arc<Cores>,
     /// Held by every worker: the node's end waits for them.
     pub(crate) alive: ThreadGuard,
     /// Opens the model again after a panic.
@@ -103,14 +105,19 @@ impl Model {
         if let Some(generator) = &ready.generator {
             generator.hold([alive.clone(), context.alive.clone()]);
         }
-        let mut slots = Vec::with_capacity(count);
-        for (number, session) in ready.sessions.into_iter().enumerate() {
-            let slot = Arc::new(Slot::new(session.stopper()));
-            slots.push(Arc::downgrade(&slot));
+        let own_slots: Vec<_> =
+            ready.sessions.iter().map(|session| Arc::new(Slot::new(session.stopper()))).collect();
+        let slots = own_slots.iter().map(Arc::downgrade).collect();
+        let compute = (ready.info.threads, ready.info.provider == CPU);
+        let cores = Arc::clone(&context.cores);
+        let instances =
+            Arc::new(Instances::new(ready.sessions, ready.elasticity, compute, cores, &context.counters));
+        for (number, slot) in own_slots.into_iter().enumerate() {
             let post = Post {
                 id: id.clone(),
                 node: context.node,
                 slot,
+                instances: Arc::clone(&instances),
                 tasks: Arc::clone(&tasks),
                 sequences: sequences.clone(),
                 cache: cache.clone(),
@@ -119,7 +126,7 @@ impl Model {
                 watch: Arc::clone(&context.watch),
             };
             let worker = Worker {
-                session,
+                number,
                 post,
                 reopen: Arc::clone(&context.reopen),
                 lost: Arc::clone(&context.lost),

@@ -18,7 +18,7 @@ use lineside_node_generation::{RunningGenerations, SchemaValidator};
 use lineside_node_repository::{ClusterModels, RefusedEntry, VersionFiles, VersionId, load_check::LoadCheck};
 use lineside_node_runtime::{
     backend::{Backend, LibraryError, OnnxRuntime},
-    threads::yield_to_the_network,
+    threads::{cores, physical_cores, yield_to_the_network},
     validation::ValidationConfig,
 };
 use lineside_wire::{Fault, FaultCode, LoadReport, ModelInfo, ModelName, ModelVersion, NodeId};
@@ -26,6 +26,7 @@ use tokio::{sync::watch, time::timeout};
 
 use crate::{
     cancellation::Canceller,
+    elastic::Cores,
     isolation::{Isolation, IsolationConfig},
     loaded_models::LoadedModels,
     loader::{Loader, ORDERS_MAX, Order, Parts},
@@ -121,9 +122,11 @@ impl Node {
     /// No usable library, no readable repository, no threads. A model that does not load is no error: it is listed
     /// with its reason.
     pub fn start(config: NodeConfig, id: NodeId) -> Result<Self, NodeError> {
-        let engine = OnnxRuntime::load(&config.library).map_err(|error: LibraryError| {
-            NodeError::Library { path: config.library.clone(), reason: error.to_string() }
-        })?;
+        let engine = OnnxRuntime::load_with_pool(&config.library, config.sessions.min(physical_cores()))
+            .map_err(|error: LibraryError| NodeError::Library {
+                path: config.library.clone(),
+                reason: error.to_string(),
+            })?;
         Self::with_engine(config, id, Arc::new(engine))
     }
 
@@ -163,11 +166,13 @@ impl Node {
         let watch = Canceller::start(alive.clone()).map_err(NodeError::Thread)?;
         let pending_loads = on_demand.then(|| PendingLoads::open(queue_max.get(), alive.clone())).transpose();
         let pending_loads = pending_loads.map_err(NodeError::Thread)?;
+        let texts = RunningGenerations::default();
         let loader = Loader::new(Parts {
             node: id,
             opener: ModelOpener { engine, repository: models, library, sessions, trial, schema_trial, cache },
             loaded_models: Arc::clone(&loaded_models),
             watch: Arc::clone(&watch),
+            cores: Arc::new(Cores::new(sessions.min(cores()), texts.clone())),
             queue_max,
             orders: to_do,
             control,
@@ -189,7 +194,7 @@ impl Node {
             })
             .map_err(NodeError::Thread)?;
         let queue = Arc::new(Queue::new(sessions.get(), queue_max.get(), adaptive));
-        let texts = RunningGenerations::default();
+
         let draining = AtomicBool::new(false);
         let cleared = Mutex::default();
         let node_state = Arc::new(NodeState {

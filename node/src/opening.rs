@@ -7,6 +7,7 @@
 //!
 //! Whatever fails gives a sentence for the person who put the model there, and changes nothing else.
 
+mod elasticity;
 mod language_model;
 mod tasks;
 
@@ -30,7 +31,7 @@ use lineside_node_repository::{
     settings::{Batching, BatchingMode, DeclaredTensors, Settings, Source},
 };
 use lineside_node_runtime::{
-    backend::{Backend, Options, Session, forget_cached, guarded},
+    backend::{Backend, Options, Session, forget_cached, guarded, providers::CPU},
     measure::{self, Decision, Measurement},
     validation::{ValidationConfig, ValidationResult, ValidationTarget, validate},
 };
@@ -38,8 +39,9 @@ use lineside_node_tasks::{Tasks, golden, schema};
 use lineside_wire::{BatchingInfo, DeclaredInfo, EngineInfo};
 use tracing::debug;
 
+use self::elasticity::{OpenedVersion, may_gain};
 pub(crate) use self::tasks::ScannedVersion;
-use crate::{batcher::Rules, cache::ResponseCache, sequence::Sequences};
+use crate::{batcher::Rules, cache::ResponseCache, elastic::Elasticity, sequence::Sequences};
 
 /// How often a version is opened whose files are changed each time between their check and their use.
 const OPENED_MAX: u32 = 3;
@@ -61,6 +63,7 @@ pub(crate) struct ModelOpener {
 /// A version that is ready to serve.
 pub(crate) struct ReadyVersion {
     pub(crate) sessions: Vec<Box<dyn Session>>,
+    pub(crate) elasticity: Elasticity,
     pub(crate) signature: Signature,
     pub(crate) settings: Settings,
     pub(crate) tasks: Tasks,
@@ -121,11 +124,11 @@ impl ModelOpener {
         if let Some(folder) = folder_of(&files.model) {
             return self.open_language_model(&folder, settings, source, scanned, &tried.unwrap_or_default());
         }
-        let options = self.options(files, &settings, scanned);
+        let options = self.options(files, &settings, scanned, tried.as_ref());
         let mut opened =
             guarded(|| self.engine.open(&files.model, &options))?.map_err(|error| error.to_string())?;
         let mut sessions = std::mem::take(&mut opened.sessions);
-        let count = sessions.len() as u64;
+
         let signature = sessions.first().map(|session| session.signature().clone()).unwrap_or_default();
         settings.check(Some(&signature)).map_err(|wrong| source.tell(&wrong))?;
 
@@ -134,6 +137,8 @@ impl ModelOpener {
         let visible = sequences.as_ref().map(|sequences| sequences.visible(&signature));
         let visible = visible.as_ref().unwrap_or(&signature);
         self.warm_up(&mut sessions, &settings);
+        let wide =
+            if options.sessions < sessions.len() { sessions.pop().zip(options.wide_threads) } else { None };
         let version = ScannedVersion {
             repository: &self.repository,
             files,
@@ -151,7 +156,19 @@ impl ModelOpener {
             Some(tried) => tried,
             None => self.measured(&mut sessions, &settings),
         };
-        let decision = batching(&tried.measured, &settings.batching, scanned)?;
+        let mut decision = batching(&tried.measured, &settings.batching, scanned)?;
+        let is_on_cpu = opened.provider == CPU;
+        let version = OpenedVersion {
+            settings: &settings,
+            scanned,
+            signature: &signature,
+            tried: &tried,
+            batching: &decision,
+            is_on_cpu,
+        };
+        let (elasticity, finding) = version.elasticity(wide);
+        decision.finding.extend(finding.map(|finding| format!("; {finding}")));
+        let count = sessions.len() as u64 + u64::from(elasticity.wide.is_some());
         let rules = rules(&settings, &decision);
         let warnings = source.warnings().iter().cloned().chain(opened.warnings).collect();
         let memory_bytes = memory(&tried, scanned.bytes, count);
@@ -162,6 +179,7 @@ impl ModelOpener {
         let run_time = tried.measured.timings.first().map(|(_, ns)| Duration::from_nanos(*ns));
         Ok(ReadyVersion {
             sessions,
+            elasticity,
             signature,
             settings,
             tasks,
@@ -204,12 +222,24 @@ impl ModelOpener {
         validate(config, &subject).map(Some)
     }
 
-    fn options(&self, files: &Files, settings: &Settings, scanned: &ScannedModel) -> Options {
+    fn options(
+        &self,
+        files: &Files,
+        settings: &Settings,
+        scanned: &ScannedModel,
+        tried: Option<&ValidationResult>,
+    ) -> Options {
         let count = settings.instances.count.and_then(|count| usize::try_from(count).ok());
+        let is_wide = !settings.instances.is_explicit() && may_gain(scanned, tried);
+        // Fewer sessions than cores leave the rest to other programs.
+        let wide_threads = is_wide
+            .then(|| self.sessions.min(self.engine.physical_cores()).get())
+            .filter(|threads| *threads > 1);
         Options {
+            wide_threads: wide_threads.and_then(|threads| threads.try_into().ok()),
             sessions: count.unwrap_or(self.sessions.get()).max(1),
             one_on_device: count.is_none(),
-            threads: settings.instances.threads,
+            threads: settings.instances.threads(),
             spinning: settings.instances.spinning,
             execution: settings.execution.clone(),
             cache: self.cache.as_deref().filter(|_| settings.execution.cache).map(Path::to_owned),
@@ -237,11 +267,11 @@ impl ModelOpener {
         let Some(session) = sessions.first_mut().filter(|_| self.engine.warms_up()) else {
             return ValidationResult::default();
         };
-        let measured = guarded(|| measure::measure(session.as_mut(), &settings.warmup, &settings.batching));
-        match measured {
-            Ok(Ok(measured)) => ValidationResult { measured, ..ValidationResult::default() },
-            Ok(Err(_)) | Err(_) => ValidationResult::default(),
-        }
+        let Settings { warmup, batching, .. } = settings;
+        let run = guarded(|| measure::time_run(session.as_mut(), warmup)).ok().and_then(Result::ok);
+        let measured =
+            guarded(|| measure::measure(session.as_mut(), warmup, batching)).ok().and_then(Result::ok);
+        ValidationResult { measured: measured.unwrap_or_default(), run, ..ValidationResult::default() }
     }
 }
 
@@ -307,7 +337,7 @@ fn info(
         file_bytes: scanned.bytes,
         memory_bytes: tried.memory_bytes,
         provider: provider.to_owned(),
-        threads: settings.instances.threads,
+        threads: settings.instances.threads(),
         batching: joins.then(|| BatchingInfo {
             max_size: u32::try_from(rules.max_size).unwrap_or(u32::MAX),
             max_delay_us: micros(rules.max_delay),

@@ -16,8 +16,8 @@ use lineside_node_repository::{
     settings::{Settings, Source},
 };
 use lineside_node_runtime::{
-    backend::{Backend as _, MESSAGE_CHARS_MAX, OnnxRuntime, Options, STACK_BYTES, guarded},
-    measure::{measure, warm_up},
+    backend::{Backend as _, MESSAGE_CHARS_MAX, OnnxRuntime, Options, STACK_BYTES, guarded, providers::CPU},
+    measure::{measure, time_run},
     memory::{available_bytes, resident_bytes},
     subprocess::limit_itself,
     thread_choice::Threading,
@@ -42,9 +42,6 @@ const TRIAL_STACK_BYTES: usize = STACK_BYTES / 4 * 3;
 
 /// Tokens of the text in the trial of a language model.
 const TRIAL_TOKENS: NonZeroUsize = NonZeroUsize::new(16).expect("16 is not 0");
-
-/// The provider whose memory is the process's own.
-const CPU: &str = "cpu";
 
 /// Reads a request from `input`, limits this process, validates the model or schema, and writes the report to `output`.
 ///
@@ -87,7 +84,7 @@ fn carry_out(order: &ValidationRequest) -> Result<ValidationResult, String> {
     let engine = OnnxRuntime::load(&order.library).map_err(|error| error.to_string())?;
     let before = resident_bytes();
     let options = Options {
-        threads: settings.instances.threads,
+        threads: settings.instances.threads(),
         spinning: settings.instances.spinning,
         execution: settings.execution.clone(),
         cache: order.cache.clone().filter(|_| settings.execution.cache),
@@ -97,17 +94,17 @@ fn carry_out(order: &ValidationRequest) -> Result<ValidationResult, String> {
     let mut opened = engine.open(&order.model, &options).map_err(|error| error.to_string())?;
     let session = opened.sessions.first_mut().ok_or("the backend gave no session")?;
     // What takes all memory on a small input would do so on a real one.
-    match warm_up(session.as_mut(), &settings.warmup) {
+    let run = match time_run(session.as_mut(), &settings.warmup) {
         Err(error) if speak_of_memory(&error.to_string()) => {
             return Err(format!("it ran out of memory on a small input: {error}"));
         }
         // Made-up inputs need not please a model: then nothing is known about its speed.
-        Ok(()) | Err(_) => {}
-    }
+        timed => timed.ok(),
+    };
     let measured = measure(session.as_mut(), &settings.warmup, &settings.batching).unwrap_or_default();
     let after = resident_bytes();
     let taken = before.zip(after).map(|(before, after)| after.saturating_sub(before));
-    Ok(ValidationResult { measured, memory_bytes: taken.unwrap_or_default(), threads: None })
+    Ok(ValidationResult { measured, run, memory_bytes: taken.unwrap_or_default(), threads: None })
 }
 
 /// Loads a language model, which reads a token then, and chooses its threads. One text is enough to see: the memory that all of them may come to

@@ -9,10 +9,7 @@ mod work;
 use std::sync::Arc;
 
 use lineside_node_repository::VersionId;
-use lineside_node_runtime::{
-    backend::{Session, guarded},
-    threads::yield_to_the_network,
-};
+use lineside_node_runtime::{backend::guarded, threads::yield_to_the_network};
 use lineside_node_tasks::{Request, Tasks};
 use lineside_wire::{Fault, FaultCode, NodeId};
 use tokio::time::Instant;
@@ -23,6 +20,7 @@ use crate::{
     batcher::WaitingRequest,
     cache::{CacheKey, ResponseCache},
     cancellation::{Canceller, Slot},
+    elastic::{Instances, LockedSession},
     in_process::Reply,
     model::{OnSessionLost, ReopenSession, ThreadGuard},
     queue::Place,
@@ -47,7 +45,8 @@ pub(crate) struct QueuedRequest {
 
 /// The thread that owns one session, and runs requests on it.
 pub(crate) struct Worker {
-    pub(crate) session: Box<dyn Session>,
+    /// Which of the version's sessions is its own.
+    pub(crate) number: usize,
     pub(crate) post: Post,
     pub(crate) reopen: Arc<ReopenSession>,
     pub(crate) lost: Arc<OnSessionLost>,
@@ -55,12 +54,13 @@ pub(crate) struct Worker {
     pub(crate) _alive: (ThreadGuard, ThreadGuard),
 }
 
-/// What a worker has beside its session.
+/// What a worker serves with.
 pub(crate) struct Post {
     pub(crate) id: VersionId,
     pub(crate) node: NodeId,
     /// Where a run can be stopped.
     pub(crate) slot: Arc<Slot>,
+    pub(crate) instances: Arc<Instances>,
     pub(crate) tasks: Arc<Tasks>,
     pub(crate) sequences: Option<Arc<Sequences>>,
     pub(crate) cache: Option<Arc<ResponseCache>>,
@@ -71,21 +71,23 @@ pub(crate) struct Post {
 
 impl Worker {
     /// Serves until the version is dropped and nobody waits, or the session is lost for good.
-    pub(crate) fn run(mut self) {
+    pub(crate) fn run(self) {
         yield_to_the_network();
-        let mut grown_bytes = 0;
+
         while let Some(batch) = self.post.scheduler.next() {
             // A request of a sequence runs alone.
             let sequence = batch.first().and_then(|first| first.traits.sequence.clone());
+            let (mut own, is_broken) = match self.post.instances.of_worker(self.number).claim() {
+                Ok(own) => (own, false),
+                Err(broken) => (broken, true),
+            };
             // Whatever fails here: the scheduler must hear of the sequence's end, and the session must not be lost unsaid.
-            let served = guarded(|| self.serve(batch)).unwrap_or_else(|panic| self.renew(&panic));
+            let served = guarded(|| self.serve(&mut own, is_broken, batch))
+                .unwrap_or_else(|panic| self.renew(&mut own, &panic));
             if let Some(sequence) = sequence {
                 self.post.scheduler.ended(&sequence);
             }
-            let grown_before = std::mem::replace(&mut grown_bytes, self.session.grown_bytes());
-            if grown_before != grown_bytes {
-                self.post.counters.grew(grown_before, grown_bytes);
-            }
+            own.count_memory();
             if let Err(reason) = served {
                 let VersionId { name, version } = &self.post.id;
                 warn!(model = %name, %version, reason, "a session is lost");
@@ -100,14 +102,23 @@ impl Worker {
     ///
     /// # Errors
     /// The session is lost, with the reason. Everybody has been answered.
-    fn serve(&mut self, batch: Vec<WaitingRequest<QueuedRequest>>) -> Result<(), String> {
+    fn serve(
+        &self,
+        own: &mut LockedSession,
+        is_broken: bool,
+        batch: Vec<WaitingRequest<QueuedRequest>>,
+    ) -> Result<(), String> {
         let taken = Instant::now();
         let work = Work { post: &self.post, taken };
         let mut jobs = work.wanted(batch);
+        if is_broken && let Err(reason) = self.renew(own, "while the session was lent") {
+            self.reject(jobs, taken);
+            return Err(reason);
+        }
         if jobs.len() > 1 {
-            match work.together(self.session.as_mut(), jobs) {
+            match work.together(own.session.as_mut(), jobs) {
                 JointRun::Answered => return Ok(()),
-                JointRun::Panicked(panic) => return self.renew(&panic),
+                JointRun::Panicked(panic) => return self.renew(own, &panic),
                 JointRun::Apart(apart) => jobs = apart,
             }
         }
@@ -115,25 +126,30 @@ impl Worker {
         while let Some(mut job) = jobs.next() {
             let work = Work { post: &self.post, taken };
             Place::begin([&mut job.place], taken);
-            let Err(panic) = work.alone(self.session.as_mut(), job) else { continue };
-            if let Err(reason) = self.renew(&panic) {
-                let text = format!("{} lost its session; see the node's log", self.post.id.name);
-                let fault = Fault::new(FaultCode::ModelUnavailable, text);
-                let work = Work { post: &self.post, taken };
-                jobs.for_each(|job| work.turn_away(job, &fault));
+            let Err(panic) = work.alone(own.session.as_mut(), job) else { continue };
+            if let Err(reason) = self.renew(own, &panic) {
+                self.reject(jobs, taken);
                 return Err(reason);
             }
         }
         Ok(())
     }
 
+    /// Answers the calls that a lost session was to run.
+    fn reject(&self, jobs: impl IntoIterator<Item = QueuedRequest>, taken: Instant) {
+        let text = format!("{} lost its session; see the node's log", self.post.id.name);
+        let fault = Fault::new(FaultCode::ModelUnavailable, text);
+        let work = Work { post: &self.post, taken };
+        jobs.into_iter().for_each(|job| work.turn_away(job, &fault));
+    }
+
     /// Replaces a session that panicked: what it left behind is not to be trusted.
-    fn renew(&mut self, panic: &str) -> Result<(), String> {
+    fn renew(&self, own: &mut LockedSession, panic: &str) -> Result<(), String> {
         let VersionId { name, version } = &self.post.id;
         error!(model = %name, %version, panic, "the backend panicked");
         let opened = guarded(|| (self.reopen)())?;
-        let old = std::mem::replace(&mut self.session, opened.map_err(|error| error.to_string())?);
-        self.post.slot.renew(self.session.stopper());
+        let old = std::mem::replace(&mut own.session, opened.map_err(|error| error.to_string())?);
+        self.post.slot.renew(own.session.stopper());
         guarded(|| drop(old))
     }
 }

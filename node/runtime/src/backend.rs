@@ -10,8 +10,8 @@
 //! stands beside [`OnnxRuntime`] by implementing [`Backend`].
 //!
 //! A session is one thread's: ONNX Runtime's own `Run` is not to be called from two threads at once, and one session per
-//! core with one thread each gives more than one session with many threads. With one thread a session has no pool, so a
-//! node's threads are its sessions', however many models it has.
+//! core with one thread each gives more than one session with many threads. With one thread a session has no pool. Only
+//! a wide session, for a node that is otherwise idle, runs on one of the few in `pools`.
 
 mod arena;
 mod decoder;
@@ -21,6 +21,7 @@ mod library;
 mod open;
 mod optimized_cache;
 mod outputs;
+mod pools;
 pub mod providers;
 mod session;
 mod signature;
@@ -29,6 +30,7 @@ mod trim;
 
 use std::{
     fmt::Debug,
+    num::NonZeroUsize,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::Arc,
@@ -47,6 +49,7 @@ pub use decoder::{
 };
 pub use library::{LibraryError, OnnxRuntime};
 pub use optimized_cache::forget as forget_cached;
+pub use pools::OWN_POOLS_MAX;
 
 /// Longest message of the engine that is passed on, in characters: an answer's document ends at 64 KiB.
 pub const MESSAGE_CHARS_MAX: usize = 2000;
@@ -74,6 +77,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Name and version of the library: what was found or compiled with one holds for that one alone.
     fn library(&self) -> String;
 
+    /// The cores that one run can use.
+    fn physical_cores(&self) -> NonZeroUsize {
+        crate::threads::physical_cores()
+    }
+
     /// Whether its models are run before their first request.
     fn warms_up(&self) -> bool {
         true
@@ -91,6 +99,8 @@ pub struct Options {
     pub threads: u32,
     /// Whether their idle threads spin.
     pub spinning: bool,
+    /// Threads of one further, wide session, which comes last. Only a model that runs on the CPU alone gets it.
+    pub wide_threads: Option<u32>,
     /// What computes.
     pub execution: Execution,
     /// Where optimised models and compiled engines are kept; `None` keeps none.
@@ -127,6 +137,7 @@ impl Default for Options {
             one_on_device: false,
             threads: 1,
             spinning: false,
+            wide_threads: None,
             execution: Execution::default(),
             cache: None,
             sha256: String::new(),
@@ -160,6 +171,21 @@ pub trait Session: Send {
 
     /// Runs the model. The inputs fit the signature; `wanted` are indices into its outputs.
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError>;
+
+    /// Runs the model once for each batch, perhaps side by side, and returns their outputs in order.
+    fn run_each(&mut self, batches: &[Vec<Tensor>], wanted: &[usize]) -> Result<Vec<Vec<Tensor>>, RunError> {
+        batches.iter().map(|inputs| self.run(inputs, wanted)).collect()
+    }
+
+    /// The cores that the current request may use at this moment.
+    fn threads(&self) -> usize {
+        1
+    }
+
+    /// Whether it is known to compute on the CPU, which gains nothing from large batches and pays for all padding.
+    fn is_on_cpu(&self) -> bool {
+        false
+    }
 }
 
 /// Stops a run.

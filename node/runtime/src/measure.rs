@@ -53,7 +53,24 @@ pub struct Measurement {
     pub timings: Vec<(u64, u64)>,
 }
 
-/// Warms the session up and times it.
+/// The time of one run, and the size of its inputs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunTime {
+    pub input_bytes: u64,
+    pub took: Duration,
+}
+
+/// Warms the session up, and times a run with the inputs of the warm-up.
+///
+/// # Errors
+/// The model fails on every made-up input.
+pub fn time_run(session: &mut dyn Session, warmup: &Warmup) -> Result<RunTime, RunError> {
+    let inputs = warm(session, warmup)?.as_configured()?;
+    let input_bytes = inputs.iter().map(|input| input.bytes.len() as u64).sum();
+    Ok(RunTime { input_bytes, took: shortest_run(session, &inputs)? })
+}
+
+/// Warms the session up and times its batches.
 ///
 /// # Errors
 /// The model fails on every made-up input: then nothing is known, and nothing is joined.
@@ -191,7 +208,6 @@ impl Shapes<'_> {
     }
 
     fn time(&self, session: &mut dyn Session) -> Result<Vec<(u64, u64)>, RunError> {
-        let wanted: Vec<usize> = (0..session.signature().outputs.len()).collect();
         let mut timings: Vec<(u64, u64)> = Vec::with_capacity(SIZES.len());
         for size in SIZES {
             let gain = timings.last().map(|last| decision::gain(timings[0], *last));
@@ -199,18 +215,24 @@ impl Shapes<'_> {
                 break;
             }
             let inputs = self.rows(&(0..size).collect::<Vec<_>>(), WHOLE[0])?;
-            // The first run of a shape takes memory, and is no measure. A long one is: it takes as long again.
-            let mut best = timed(session, &inputs, &wanted)?;
-            let until = Instant::now() + TIME_MAX / 3;
-            let mut runs = 0;
-            while runs < RUNS_MAX && Instant::now() + best < until {
-                best = best.min(timed(session, &inputs, &wanted)?);
-                runs += 1;
-            }
+            let best = shortest_run(session, &inputs)?;
             timings.push((size, u64::try_from(best.as_nanos()).unwrap_or(u64::MAX).max(1)));
         }
         Ok(timings)
     }
+}
+
+fn shortest_run(session: &mut dyn Session, inputs: &[Tensor]) -> Result<Duration, RunError> {
+    let wanted: Vec<usize> = (0..session.signature().outputs.len()).collect();
+    // The first run of a shape takes memory, and is no measure. A long one is: it takes as long again.
+    let mut best = timed(session, inputs, &wanted)?;
+    let until = Instant::now() + TIME_MAX / 3;
+    let mut runs = 0;
+    while runs < RUNS_MAX && Instant::now() + best < until {
+        best = best.min(timed(session, inputs, &wanted)?);
+        runs += 1;
+    }
+    Ok(best)
 }
 
 fn timed(session: &mut dyn Session, inputs: &[Tensor], wanted: &[usize]) -> Result<Duration, RunError> {

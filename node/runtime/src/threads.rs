@@ -8,9 +8,25 @@ use tracing::debug;
 /// core is not taken for dead.
 pub const NICENESS: i32 = 5;
 
-/// The cores that this process may use.
+/// The logical cores that this process may use, within its affinity mask and its cgroup's quota.
 pub fn cores() -> NonZeroUsize {
     thread::available_parallelism().unwrap_or(NonZeroUsize::MIN)
+}
+
+/// Like [`cores`], but hardware threads of one core count once: they share its vector units, and one run gains nothing.
+pub fn physical_cores() -> NonZeroUsize {
+    #[cfg(target_os = "linux")]
+    if let Ok(allowed) = rustix::thread::sched_getaffinity(None) {
+        let cpus = (0..rustix::thread::CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu));
+        let siblings = |cpu| {
+            std::fs::read_to_string(format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list"))
+        };
+        let distinct: Result<std::collections::BTreeSet<String>, _> = cpus.map(siblings).collect();
+        if let Some(count) = distinct.ok().and_then(|distinct| NonZeroUsize::new(distinct.len())) {
+            return count.min(cores());
+        }
+    }
+    cores()
 }
 
 /// Gives the thread a lower priority, until it ends. Without the right to it, the thread runs as any other.

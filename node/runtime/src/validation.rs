@@ -27,7 +27,11 @@ use serde::{Deserialize, Serialize};
 pub use messages::speak_of_memory;
 pub(crate) use results::DIRECTORY;
 
-use crate::{measure::Measurement, thread_choice::ThreadChoice, threads::cores};
+use crate::{
+    measure::{Measurement, RunTime},
+    thread_choice::ThreadChoice,
+    threads::cores,
+};
 
 /// Longest order and longest finding, in bytes: some paths; a handful of numbers and a reason.
 pub const LINE_BYTES_MAX: usize = 64 << 10;
@@ -50,6 +54,9 @@ pub struct ValidationConfig {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ValidationResult {
     pub measured: Measurement,
+    /// A run with the inputs of the warm-up, unless the model fails on them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<RunTime>,
     /// What the model took of memory, in bytes: one session of it, loaded and run.
     pub memory_bytes: u64,
     /// Of a language model.

@@ -55,8 +55,17 @@ impl Order {
     /// For one of the sessions that these options would open in one process. Several of them share an optimised model there,
     /// and so they do here: one that is optimised in another way may compute other bits.
     pub(super) fn new(library: &Path, model: &Path, options: &Options, home: Option<&Path>) -> Self {
-        let Options { sessions, threads, spinning, execution, cache, sha256, one_on_device: _, checked: _ } =
-            options.clone();
+        let Options {
+            sessions,
+            threads,
+            spinning,
+            execution,
+            cache,
+            sha256,
+            one_on_device: _,
+            wide_threads: _,
+            checked: _,
+        } = options.clone();
         let cache = cache.or_else(|| home.filter(|_| sessions > 1).map(Path::to_owned));
         let library = library.to_owned();
         let model = model.to_owned();

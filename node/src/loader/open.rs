@@ -17,7 +17,7 @@ use crate::{
 impl Loader {
     /// Opens a version and starts its workers.
     pub(super) fn open(&self, id: &VersionId, files: &Files) -> Result<Model, String> {
-        let Parts { node, opener, watch, queue_max, alive, .. } = &self.parts;
+        let Parts { node, opener, watch, queue_max, cores, alive, .. } = &self.parts;
         let ready = opener.open(files)?;
         let served = self.parts.loaded_models.find(&id.name, Some(id.version));
         // A typo in `config.json` must not take a serving version's task away, as one in `model.toml` does not.
@@ -28,7 +28,7 @@ impl Loader {
         let open = {
             let engine = Arc::clone(&opener.engine);
             let path = files.model.clone();
-            let options = Options { sessions: 1, ..ready.options.clone() };
+            let options = Options { sessions: 1, wide_threads: None, ..ready.options.clone() };
             move || {
                 let open = || -> Result<_, OpenError> {
                     let begun = options.begin();
@@ -57,6 +57,7 @@ impl Loader {
             counters,
             queue_max: queue_max.get(),
             watch: Arc::clone(watch),
+            cores: Arc::clone(cores),
             alive: alive.clone(),
             reopen: Arc::new(open),
             lost: self.when_lost(id, serial),

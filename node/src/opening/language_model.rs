@@ -18,8 +18,8 @@ use lineside_node_tasks::Tasks;
 use lineside_wire::{Datatype, EngineInfo, TensorSpec, TextModel};
 
 use crate::{
-    batcher::Rules,
     opening::{ModelOpener, ReadyVersion},
+    {batcher::Rules, elastic::Elasticity},
 };
 
 /// What it takes and gives as Triton's clients name it. Gateways make texts of it: no node takes these as tensors.
@@ -73,6 +73,7 @@ impl ModelOpener {
         };
         Ok(ReadyVersion {
             sessions: Vec::new(),
+            elasticity: Elasticity::default(),
             signature: signature(),
             settings,
             tasks: Tasks::default(),

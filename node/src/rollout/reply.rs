@@ -29,6 +29,8 @@ pub(crate) struct RolloutReply {
     cancelled: Cancelled,
     rollout: Arc<RunningRollout>,
     part: Part,
+    /// What borrowed cores took off the run. Versions are compared on one core: of two that run at once, only one is wide.
+    pub(crate) saved: Duration,
 }
 
 /// Which version has the call.
@@ -95,7 +97,13 @@ impl NodeState {
             Route::Candidate => (&*candidate, Part::Candidate(same(&params))),
             Route::Stable | Route::Both => (model, Part::Stable),
         };
-        let reply = RolloutReply { caller: Some(reply), cancelled, rollout: Arc::clone(&rollout), part };
+        let reply = RolloutReply {
+            caller: Some(reply),
+            cancelled,
+            rollout: Arc::clone(&rollout),
+            part,
+            saved: Duration::ZERO,
+        };
         let reply = Reply::Rollout(Box::new(reply));
         self.infer_with(model, params, ModelCall { caller, context, payload, deadline, arrived, reply });
         // A copy never makes a call wait.
@@ -103,7 +111,13 @@ impl NodeState {
             copy.filter(|_| self.queue.has_idle_slot() && candidate.lane.has_idle_session())
         {
             let part = Part::Candidate(again);
-            let reply = RolloutReply { caller: None, cancelled: Cancelled::default(), rollout, part };
+            let reply = RolloutReply {
+                caller: None,
+                cancelled: Cancelled::default(),
+                rollout,
+                part,
+                saved: Duration::ZERO,
+            };
             let (params, call) = copy.call(reply);
             self.infer_with(&candidate, params, call);
         }
@@ -116,7 +130,7 @@ impl RolloutReply {
     }
 
     pub(crate) fn answer(self, result: InferResult, report: RunReport, payload: PayloadBuilder) {
-        let took = Duration::from_micros(report.run_us);
+        let took = Duration::from_micros(report.run_us) + self.saved;
         self.rollout.note(|rollout| match &self.part {
             Part::Stable => rollout.answered(Side::Stable, took),
             Part::Candidate(_) => rollout.answered(Side::Candidate, took),
@@ -171,7 +185,8 @@ fn again(
     match stable {
         Some((node_state, stable)) => {
             let part = Part::Second(fault.clone());
-            let (params, call) = same.call(RolloutReply { caller, cancelled, rollout, part });
+            let (params, call) =
+                same.call(RolloutReply { caller, cancelled, rollout, part, saved: Duration::ZERO });
             node_state.infer_with(&stable, params, call);
         }
         None => {

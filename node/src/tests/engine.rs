@@ -10,13 +10,14 @@ use std::{
 
 use lineside_node_repository::settings::{Batching, BatchingMode, Execution, Optimization, Warmup};
 use lineside_node_runtime::{
-    backend::{Backend, OnnxRuntime, OpenError, OpenedSessions, Options, RunError, Session},
+    backend::{Backend, OWN_POOLS_MAX, OnnxRuntime, OpenError, OpenedSessions, Options, RunError, Session},
     measure::{self, Measurement},
 };
 use lineside_wire::{AlignedBuffer, Datatype, Tensor};
 use tempfile::TempDir;
 
 use super::{
+    floor::eventually,
     graph::{COMPLEX64, FLOAT, INT64, Network, Type, one_node},
     onnx::{library, models},
 };
@@ -426,6 +427,48 @@ fn ten_models_of_two_sessions_make_no_thread() {
     let pooled = bench.open(&model, &Options { threads: 3, ..Options::default() }).unwrap();
     assert_eq!(threads(), before + 2);
     drop(pooled);
+}
+
+/// The threads of the pools, and whether all of them sleep.
+#[cfg(target_os = "linux")]
+fn pool_threads() -> (usize, bool) {
+    let tasks = fs::read_dir("/proc/self/task").unwrap();
+    let stats = tasks.filter_map(|task| fs::read_to_string(task.unwrap().path().join("stat")).ok());
+    let states: Vec<_> =
+        stats.filter_map(|stat| stat.split_once("(lineside-pool) ")?.1.chars().next()).collect();
+    (states.len(), states.iter().all(|state| *state == 'S'))
+}
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn ten_wide_sessions_share_a_few_pools_and_agree_with_narrow_ones() {
+    if is_repeated_alone("ten_wide_sessions_share_a_few_pools_and_agree_with_narrow_ones") {
+        return;
+    }
+    const THREADS: usize = 4;
+    OnnxRuntime::load_with_pool(&library(), THREADS.try_into().unwrap()).unwrap();
+    let bench = Bench::new();
+    let model = models().join("repository/surface-defects/1/model.onnx");
+    let options = Options { sessions: 2, wide_threads: Some(THREADS as u32), ..Options::default() };
+    let mut models: Vec<_> = (0..10).map(|_| bench.open(&model, &options).unwrap()).collect();
+    let pixels: Vec<f32> = (0..16 * 64 * 64).map(|at| (at % 251) as f32 / 251.0).collect();
+    let images = [floats("image", &[16, 1, 64, 64], &pixels)];
+    for model in &mut models {
+        let [narrow, _, wide] = &mut model.sessions[..] else { panic!("the wide session is the third") };
+        let [narrow, wide] = [narrow, wide].map(|session| numbers(&session.run(&images, &[0]).unwrap()[0]));
+        assert!(
+            narrow.iter().zip(&wide).all(|(one, other)| (one - other).abs() < 1e-5),
+            "{narrow:?} {wide:?}"
+        );
+    }
+    let asleep = |pools: usize| move || pool_threads() == (pools * (THREADS - 1), true);
+    eventually("the own pools and the shared one", asleep(OWN_POOLS_MAX + 1)).await;
+
+    // An unloaded model's pool ends, and the next model gets one.
+    models.clear();
+    eventually("the shared pool alone", asleep(1)).await;
+    let _next = bench.open(&model, &options).unwrap();
+    eventually("a new pool", asleep(2)).await;
 }
 
 #[test]

@@ -4,6 +4,7 @@
 
 mod batching;
 mod deadlines;
+mod elastic;
 mod engine;
 mod floor;
 mod generate;

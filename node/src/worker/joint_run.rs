@@ -1,5 +1,7 @@
 //! Several calls as one run of the model.
 
+use std::time::Duration;
+
 use lineside_node_runtime::backend::{RunError, Session, guarded};
 use lineside_node_tasks::{Request, Run, TaskContext, TaskError, check::TensorRequest};
 use lineside_wire::{Fault, InvalidTensor, Tensor};
@@ -11,6 +13,7 @@ use super::{
     work::{AnsweredRun, Work, running, still_wanted},
 };
 use crate::{
+    elastic::ElasticSession,
     joining::{NotSplit, join, split},
     queue::Place,
     statistics::now_ms,
@@ -52,19 +55,21 @@ impl Work<'_> {
         Place::begin(jobs.iter_mut().map(|job| &mut job.place), self.taken);
         let Some(parts) = parts(&jobs) else { return JointRun::Apart(jobs) };
         let rows: Vec<u64> = parts.iter().map(|part| part.rows).collect();
-        let Post { slot, watch, counters, .. } = self.post;
+        let Post { slot, watch, counters, instances, .. } = self.post;
         let wanted = || wanted_by_any(&jobs);
         slot.begin(jobs.iter().map(running));
         jobs.iter().map(|job| job.deadline).max().into_iter().for_each(|last| watch.by(last));
         let begun = Instant::now();
-        let mut turn = TaskContext::new(session, &wanted);
+        let mut session = ElasticSession::new(session, instances, slot);
+        let mut turn = TaskContext::new(&mut session, &wanted);
         let outcome = guarded(|| self.joined(&parts, &rows, &mut turn));
         let stopped = slot.end();
         let ran = turn.into_runs();
+        let saved = session.finish();
         let took = begun.elapsed();
         match outcome {
             Ok(Ok((outputs, run))) => {
-                self.answer_each(jobs, outputs, &rows, &run);
+                self.answer_each(jobs, outputs, &rows, &run, saved);
                 JointRun::Answered
             }
             Ok(Err(NoJointRun::Failed(TaskError::Run(RunError::Stopped)))) if stopped => {
@@ -128,11 +133,12 @@ impl Work<'_> {
         outputs: Vec<Result<Vec<Tensor>, TaskError>>,
         rows: &[u64],
         run: &Run,
+        saved: Duration,
     ) {
         let took = self.taken.elapsed();
         self.post.counters.ran(std::slice::from_ref(run), now_ms());
         if let Some(first) = jobs.first() {
-            first.place.ran(took, jobs.len());
+            first.place.ran(took + saved, jobs.len());
         }
         for ((job, outputs), rows) in jobs.into_iter().zip(outputs).zip(rows) {
             match outputs {
@@ -140,7 +146,7 @@ impl Work<'_> {
                     let queue = self.taken.saturating_duration_since(job.arrived);
                     let own = Run { rows: *rows, ..*run };
                     self.post.counters.answered_of(&own, queue, job.arrived.elapsed());
-                    self.answer(job, &outputs, &AnsweredRun { took, batch: run.rows });
+                    self.answer(job, &outputs, &AnsweredRun { took, saved, batch: run.rows });
                 }
                 Err(failure) => self.fail(job, &self.fault(failure, true), &[], took),
             }

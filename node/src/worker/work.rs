@@ -12,6 +12,8 @@ use super::{Post, QueuedRequest};
 use crate::{
     batcher::WaitingRequest,
     cancellation::{RunningCall, unwanted},
+    elastic::ElasticSession,
+    in_process::Reply,
     statistics::now_ms,
 };
 
@@ -26,6 +28,8 @@ pub(super) struct Work<'a> {
 pub(super) struct AnsweredRun {
     /// Time of the run, or runs.
     pub(super) took: Duration,
+    /// How much longer they would have taken without borrowed cores.
+    pub(super) saved: Duration,
     /// Rows that ran together with the call's; 1 where it was not joined with others.
     pub(super) batch: u64,
 }
@@ -59,23 +63,26 @@ impl Work<'_> {
     /// # Errors
     /// The engine panicked, in its words. The caller has been answered.
     pub(super) fn alone(self, session: &mut dyn Session, job: QueuedRequest) -> Result<(), String> {
-        let Post { slot, watch, .. } = self.post;
+        let Post { slot, watch, instances, .. } = self.post;
         let begun = Instant::now();
         let still_wanted = || still_wanted(&job);
         slot.begin([running(&job)]);
         watch.by(job.deadline);
-        let mut turn = TaskContext::new(session, &still_wanted);
+        let mut session = ElasticSession::new(session, instances, slot);
+        let mut turn = TaskContext::new(&mut session, &still_wanted);
         let outcome = guarded(|| self.outputs(&job, &mut turn));
         let stopped = slot.end();
         let runs = turn.into_runs();
+        let saved = session.finish();
         let took = begun.elapsed();
         match outcome {
             Ok(Ok(outputs)) => {
-                job.place.ran(took, 1);
+                // The queue predicts waiting times, and a request that has waited gets one core.
+                job.place.ran(took + saved, 1);
                 // Before the answer: who reads the statistics after it finds the call there.
                 let queue = self.taken.saturating_duration_since(job.arrived);
                 self.post.counters.answered(&runs, queue, job.arrived.elapsed(), now_ms());
-                self.answer(job, &outputs, &AnsweredRun { took, batch: 1 });
+                self.answer(job, &outputs, &AnsweredRun { took, saved, batch: 1 });
                 Ok(())
             }
             Ok(Err(TaskError::Run(RunError::Stopped))) if stopped => {
@@ -165,6 +172,9 @@ impl Work<'_> {
             parameters,
         };
         let report = self.report(&mut job, ran);
+        if let Reply::Rollout(reply) = &mut job.reply {
+            reply.saved = ran.saved;
+        }
         job.reply.answer(result, report, payload);
     }
 
@@ -180,7 +190,7 @@ impl Work<'_> {
     }
 
     fn tell(self, mut job: QueuedRequest, fault: &Fault, took: Duration) {
-        let report = self.report(&mut job, &AnsweredRun { took, batch: 1 });
+        let report = self.report(&mut job, &AnsweredRun { took, saved: Duration::ZERO, batch: 1 });
         job.reply.fail(fault, Some(&report));
     }
 

@@ -162,6 +162,27 @@ impl<'a> TaskContext<'a> {
         Ok(outputs)
     }
 
+    /// Like [`Self::run`] for several batches of so many rows each, which run side by side where cores are idle.
+    pub fn run_each(
+        &mut self,
+        batches: &[Vec<Tensor>],
+        outputs: &[usize],
+        rows: &[u64],
+    ) -> Result<Vec<Vec<Tensor>>, TaskError> {
+        self.still_wanted()?;
+        let begun = Instant::now();
+        let outputs = self.session.run_each(batches, outputs)?;
+        let count = u32::try_from(rows.len()).unwrap_or(u32::MAX).max(1);
+        let (input, infer) = (std::mem::take(&mut self.prepared) / count, begun.elapsed() / count);
+        self.runs.extend(rows.iter().map(|&rows| Run { rows, input, infer, output: Duration::ZERO }));
+        Ok(outputs)
+    }
+
+    /// The cores that this request may use at this moment.
+    pub fn threads(&self) -> usize {
+        self.session.threads()
+    }
+
     /// Does what makes an answer of the last run.
     pub fn finish<T>(&mut self, work: impl FnOnce() -> T) -> T {
         let begun = Instant::now();

@@ -1,7 +1,7 @@
 //! What embeddings, reranking and text classification share: the tokenizer, the input tensors and batching.
 //!
 //! The texts of a request run in batches of a bounded size, so that memory does not grow with the request, and a
-//! cancelled request stops between two batches.
+//! cancelled request stops between two batches. Where cores are idle, several batches run side by side.
 
 mod batches;
 pub(crate) mod document;
@@ -18,7 +18,7 @@ use lineside_node_runtime::backend::RunError;
 use lineside_wire::Tensor;
 
 use self::{
-    batches::batches,
+    batches::{BatchLimits, batches, side_by_side},
     files::TextFiles,
     inputs::{Inputs, Padding},
     settings::{Keys, Side, TextSettings},
@@ -37,6 +37,12 @@ const BATCH_TEXTS_MAX: usize = 32;
 
 /// Most tokens of one batch, padding included: with 1024 elements a token, its output has 32 MiB.
 const BATCH_TOKENS_MAX: usize = 8192;
+
+/// Most tokens of one batch on a CPU, where more cost the same per token. Small batches spread evenly over idle cores.
+const CPU_BATCH_TOKENS_MAX: usize = 256;
+
+/// Most padding tokens of one batch on a CPU: about what one more run costs.
+const CPU_PADDING_MAX: usize = 24;
 
 /// Two texts of different lengths, which the probe runs alone and together.
 const PROBE_TEXTS: [&str; 2] =
@@ -116,29 +122,42 @@ impl TextModel {
         let sequences: Vec<_> =
             sequences.iter().map(|own| if own.ids.is_empty() { &filler } else { own }).collect();
         let lengths: Vec<usize> = sequences.iter().map(|sequence| sequence.ids.len()).collect();
-        for batch in
-            batches(&lengths, self.batch_texts_max, BATCH_TOKENS_MAX, self.inputs.needs_equal_lengths())
-        {
-            let rows: Vec<&Sequence> = batch.iter().map(|at| sequences[*at]).collect();
-            let length =
-                self.inputs.length.or_else(|| batch.iter().map(|at| lengths[*at]).max()).unwrap_or(1);
-            let inputs = turn.prepare(|| self.inputs.tensors(&rows, length, self.padding))?;
-            let outputs = turn.run(&inputs, &[self.output], batch.len() as u64)?;
-            turn.finish(|| {
-                let (values, width, is_per_token) = values(&outputs, batch.len(), length)?;
-                for (at, values) in batch.iter().zip(values.chunks_exact(values.len() / batch.len())) {
-                    let values = if is_per_token { &values[..lengths[*at] * width] } else { values };
-                    if !values.iter().all(|value| value.is_finite()) {
-                        return Err(TaskError::Outputs(format!(
-                            "its output for text {at} holds NaN or infinity"
-                        )));
-                    }
-                    each(*at, Row { values, width, is_per_token })?;
-                }
-                Ok(())
-            })?;
+        let length_of = |batch: &Vec<usize>| {
+            self.inputs.length.or_else(|| batch.iter().map(|at| lengths[*at]).max()).unwrap_or(1)
+        };
+        let batches = batches(&lengths, self.batch_limits(turn));
+        let mut rest = &batches[..];
+        while !rest.is_empty() {
+            let tokens = rest.iter().map(|batch| batch.len() * length_of(batch));
+            let count = if turn.threads() > 1 { side_by_side(tokens, BATCH_TOKENS_MAX) } else { 1 };
+            let now;
+            (now, rest) = rest.split_at(count);
+            let tensors = |batch: &Vec<usize>| {
+                let rows: Vec<&Sequence> = batch.iter().map(|at| sequences[*at]).collect();
+                self.inputs.tensors(&rows, length_of(batch), self.padding)
+            };
+            let inputs = turn.prepare(|| now.iter().map(tensors).collect::<Result<Vec<_>, _>>())?;
+            let rows: Vec<u64> = now.iter().map(|batch| batch.len() as u64).collect();
+            for (batch, outputs) in now.iter().zip(turn.run_each(&inputs, &[self.output], &rows)?) {
+                turn.finish(|| {
+                    each_row(batch, &lengths, values(&outputs, batch.len(), length_of(batch))?, &mut each)
+                })?;
+            }
         }
         Ok(())
+    }
+
+    fn batch_limits(&self, turn: &TaskContext<'_>) -> BatchLimits {
+        let is_on_cpu = turn.session.is_on_cpu();
+        let padding = match self.inputs.length {
+            // Every text is padded to the model's length, whatever its batch.
+            Some(_) => usize::MAX,
+            None if self.inputs.needs_equal_lengths() => 0,
+            None if is_on_cpu => CPU_PADDING_MAX,
+            None => usize::MAX,
+        };
+        let tokens = if is_on_cpu { CPU_BATCH_TOKENS_MAX } else { BATCH_TOKENS_MAX };
+        BatchLimits { texts: self.batch_texts_max, tokens, padding }
     }
 
     /// Checks that the model knows the tokenizer's tokens, and that a text gives the same output alone and in a batch.
@@ -220,6 +239,24 @@ pub(crate) fn prepare_each<T, U>(
         turn.prepare(|| prepare(text)).map_err(|reason| TaskError::Sent(format!("{noun} {at}: {reason}")))
     };
     texts.iter().enumerate().map(one).collect()
+}
+
+/// Calls `each` for the texts of a batch, whose output has these [`values`].
+fn each_row(
+    batch: &[usize],
+    lengths: &[usize],
+    (values, width, is_per_token): (Vec<f32>, usize, bool),
+    each: &mut impl FnMut(usize, Row<'_>) -> Result<(), TaskError>,
+) -> Result<(), TaskError> {
+    for (at, values) in batch.iter().zip(values.chunks_exact(values.len() / batch.len())) {
+        let values = if is_per_token { &values[..lengths[*at] * width] } else { values };
+        // Without an early exit, the loop is vectorised.
+        if !values.iter().fold(true, |all, value| all & value.is_finite()) {
+            return Err(TaskError::Outputs(format!("its output for text {at} holds NaN or infinity")));
+        }
+        each(*at, Row { values, width, is_per_token })?;
+    }
+    Ok(())
 }
 
 /// The values of a batch's output, their width, and whether each token has its own.

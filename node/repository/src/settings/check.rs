@@ -99,7 +99,7 @@ impl Settings {
         if let Some(count) = self.instances.count {
             within("instances.count", u64::from(count), 1, u64::from(INSTANCES_MAX))?;
         }
-        within("instances.threads", u64::from(self.instances.threads), 1, u64::from(THREADS_MAX))?;
+        within("instances.threads", u64::from(self.instances.threads()), 1, u64::from(THREADS_MAX))?;
         within("warmup.runs", u64::from(self.warmup.runs), 0, u64::from(WARMUP_RUNS_MAX))?;
         let generate = &self.generate;
         within("generate.texts_max", u64::from(generate.texts_max), 1, u64::from(TEXTS_MAX))?;

@@ -130,21 +130,26 @@ impl Default for Versions {
 }
 
 /// The section `[instances]`: what runs at once.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Instances {
     /// Sessions, each on a thread of its own. Default: the node's `sessions`, one per core.
     pub count: Option<u32>,
-    /// Threads of each session that share one operator's work. More than one helps a single caller of a large model, and
-    /// costs the others.
-    pub threads: u32,
+    /// Threads of each session that share one operator's work. Default: one, and all cores while the node is otherwise idle.
+    pub threads: Option<u32>,
     /// Whether idle threads of a session spin. Faster for one caller, at the price of a whole core.
     pub spinning: bool,
 }
 
-impl Default for Instances {
-    fn default() -> Self {
-        Self { count: None, threads: 1, spinning: false }
+impl Instances {
+    /// Threads of each session.
+    pub fn threads(&self) -> u32 {
+        self.threads.unwrap_or(1)
+    }
+
+    /// Whether the settings fix the use of cores. If not, a request may borrow idle ones.
+    pub fn is_explicit(&self) -> bool {
+        *self != Self::default()
     }
 }
 

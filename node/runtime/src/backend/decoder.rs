@@ -236,7 +236,8 @@ impl OnnxRuntime {
     }
 
     fn decoder_builder(&self, spec: &DecoderSpec) -> ort::Result<SessionBuilder> {
-        Ok(ort::session::Session::builder(&self.environment)?
+        Ok(self
+            .session_builder()?
             .with_intra_threads(spec.threads.max(1))?
             .with_inter_threads(1)?
             .with_intra_op_spinning(spec.spinning && spec.threads > 1)?

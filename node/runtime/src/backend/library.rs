@@ -1,14 +1,15 @@
 //! ONNX Runtime, loaded into this process: once, from one file.
 
 use std::{
+    num::NonZeroUsize,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
 };
 
-use ort::{environment::Environment, logging::LogLevel};
+use ort::{environment::Environment, logging::LogLevel, session::builder::SessionBuilder};
 use tracing::{debug, info, warn};
 
-use super::guarded;
+use super::{guarded, pools::shared_pool};
 
 /// Why ONNX Runtime cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,6 +36,11 @@ static LOADED: Mutex<Option<(PathBuf, OnnxRuntime)>> = Mutex::new(None);
 impl OnnxRuntime {
     /// Loads the library, or gives the one that this process has loaded from there before.
     pub fn load(library: &Path) -> Result<Self, LibraryError> {
+        Self::load_with_pool(library, NonZeroUsize::MIN)
+    }
+
+    /// Like [`Self::load`], with so many threads in the pool that wide sessions share. The first load decides.
+    pub fn load_with_pool(library: &Path, threads: NonZeroUsize) -> Result<Self, LibraryError> {
         let unusable = |text: String| LibraryError::Unusable(text);
         let library = std::path::absolute(library).map_err(|error| unusable(error.to_string()))?;
         let mut loaded = LOADED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -48,7 +54,8 @@ impl OnnxRuntime {
         let environment = guarded(|| {
             let builder = ort::init_from(&library).map_err(|error| error.to_string())?;
             let builder = builder.with_name("lineside").with_telemetry(false).with_logger(Arc::new(log));
-            builder.build().map_err(|error| error.message().to_owned())
+            let built = shared_pool(threads).and_then(|pool| builder.with_global_thread_pool(pool).build());
+            built.map_err(|error| error.message().to_owned())
         })
         .unwrap_or_else(Err)
         .map_err(unusable)?;
@@ -59,6 +66,11 @@ impl OnnxRuntime {
         let runtime = Self { environment, name };
         *loaded = Some((library, runtime.clone()));
         Ok(runtime)
+    }
+
+    /// Begins a session that does not use the shared pool.
+    pub(super) fn session_builder(&self) -> ort::Result<SessionBuilder> {
+        Ok(ort::session::Session::builder(&self.environment)?.with_independent_thread_pool()?)
     }
 }
 

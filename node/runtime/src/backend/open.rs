@@ -13,6 +13,7 @@ use super::{
     library::OnnxRuntime,
     optimized_cache,
     optimized_cache::{OptimizedModel, Place},
+    pools::OwnPool,
     providers::{self, CPU, ProviderCache, UsableProvider},
     session::OnnxSession,
     signature::{notes, signature},
@@ -62,7 +63,7 @@ impl OnnxRuntime {
 
     /// Whether a provider's libraries are there and its driver starts.
     fn starts(&self, provider: &UsableProvider) -> ort::Result<()> {
-        provider.register(&mut ort::session::Session::builder(&self.environment)?)
+        provider.register(&mut self.session_builder()?)
     }
 }
 
@@ -95,11 +96,12 @@ impl Opener<'_> {
         let is_cpu = self.usable.iter().all(|provider| provider.name == CPU);
         let is_on_device = self.usable.iter().any(|provider| provider.is_device);
         let count = if self.options.one_on_device && is_on_device { 1 } else { self.options.sessions.max(1) };
+        let wide_threads = self.options.wide_threads.filter(|_| is_cpu);
         // What other providers make of a model they keep themselves, on their device.
         let place = match kept {
             _ if !is_cpu => None,
             Some(kept) => Some(Place::Kept { home: kept.home, key: kept.key }),
-            None if count > 1 => Some(Place::Passing),
+            None if count > 1 || wide_threads.is_some() => Some(Place::Passing),
             None => None,
         };
         let optimised = match place.as_ref().map(|place| place.open(model, self)) {
@@ -115,13 +117,13 @@ impl Opener<'_> {
             None => None,
         };
         let mut sessions = Vec::with_capacity(count);
-        let mut add = |session: ort::session::Session| {
+        let mut add = |session: ort::session::Session, pool: Option<OwnPool>| {
             let signature = signature(&session)?;
             if sessions.is_empty() {
                 warnings.extend(notes(&session));
             }
-            sessions
-                .push(Box::new(OnnxSession::new(session, signature).map_err(explain)?) as Box<dyn Session>);
+            let session = OnnxSession::new(session, signature, pool).map_err(explain)?;
+            sessions.push(Box::new(session) as Box<dyn Session>);
             Ok(())
         };
         let mut open = 0;
@@ -131,33 +133,63 @@ impl Opener<'_> {
         let graph;
         if let Some(optimised) = optimised {
             let OptimizedModel { graph: at, first, passing } = optimised;
-            add(first)?;
+            add(first, None)?;
             graph = at;
             (file, how, _directory) = (&graph, OpenMode::Optimised, passing);
             open = 1;
         }
-        (open..count).try_for_each(|_| add(self.open(file, how).map_err(explain)?))?;
+        (open..count).try_for_each(|_| add(self.open(file, how).map_err(explain)?, None))?;
+        if let Some(threads) = wide_threads {
+            let pool = OwnPool::reserve();
+            add(self.open_wide(file, how, threads, pool.as_ref()).map_err(explain)?, pool)?;
+        }
         Ok(sessions)
     }
 
     /// One session of a file.
     pub(super) fn open(&self, file: &Path, how: OpenMode<'_>) -> ort::Result<ort::session::Session> {
-        let mut builder = self.builder(how)?;
+        let Options { threads, spinning, .. } = *self.options;
+        let builder = self
+            .runtime
+            .session_builder()?
+            // One thread means no pool: the thread that runs the session computes.
+            .with_intra_threads(threads.max(1) as usize)?
+            // A spinning pool burns whole cores between two calls.
+            .with_intra_op_spinning(spinning && threads > 1)?;
+        self.commit(builder, file, how)
+    }
+
+    /// A session on its own pool, or else on the shared one.
+    fn open_wide(
+        &self,
+        file: &Path,
+        how: OpenMode<'_>,
+        threads: u32,
+        pool: Option<&OwnPool>,
+    ) -> ort::Result<ort::session::Session> {
+        let builder = ort::session::Session::builder(&self.runtime.environment)?;
+        let builder = match pool {
+            Some(pool) => pool.attach(builder, threads)?,
+            None => builder,
+        };
+        self.commit(builder, file, how)
+    }
+
+    fn commit(
+        &self,
+        builder: SessionBuilder,
+        file: &Path,
+        how: OpenMode<'_>,
+    ) -> ort::Result<ort::session::Session> {
+        let mut builder = self.configured(builder, how)?;
         for provider in self.usable {
             provider.register(&mut builder)?;
         }
         builder.commit_from_file(file)
     }
 
-    fn builder(&self, how: OpenMode<'_>) -> ort::Result<SessionBuilder> {
-        let Options { threads, spinning, .. } = *self.options;
-        let builder = ort::session::Session::builder(&self.runtime.environment)?
-            // One thread means no pool: the thread that runs the session computes.
-            .with_intra_threads(threads.max(1) as usize)?
-            .with_inter_threads(1)?
-            // A spinning pool burns whole cores between two calls.
-            .with_intra_op_spinning(spinning && threads > 1)?
-            .with_inter_op_spinning(false)?;
+    fn configured(&self, builder: SessionBuilder, how: OpenMode<'_>) -> ort::Result<SessionBuilder> {
+        let builder = builder.with_inter_threads(1)?.with_inter_op_spinning(false)?;
         // Else ONNX Runtime runs there what no provider of the list knows, and says nothing.
         let builder = if self.usable.iter().any(|provider| provider.name == CPU) {
             builder

@@ -39,7 +39,7 @@ struct ProviderContext<'a> {
 }
 
 /// The name of the one that every library has.
-pub(super) const CPU: &str = "cpu";
+pub const CPU: &str = "cpu";
 
 const OPENVINO: &str = "openvino";
 

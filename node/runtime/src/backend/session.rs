@@ -17,6 +17,7 @@ use super::{
     MESSAGE_CHARS_MAX, RunError, Session, Stopper,
     arena::{ArenaUse, Effect},
     explain, inputs, outputs,
+    pools::OwnPool,
 };
 
 use crate::memory::resident_bytes;
@@ -31,15 +32,28 @@ pub(super) struct OnnxSession {
     brake: Arc<SessionStopper>,
     arena: ArenaUse,
     grown_bytes: u64,
+    /// Last, so that the pool counts until its threads have ended.
+    _pool: Option<OwnPool>,
 }
 
 impl OnnxSession {
-    pub(super) fn new(session: ort::session::Session, signature: Signature) -> ort::Result<Self> {
+    pub(super) fn new(
+        session: ort::session::Session,
+        signature: Signature,
+        pool: Option<OwnPool>,
+    ) -> ort::Result<Self> {
         let mut shrinking = RunOptions::new()?;
         shrinking.set(SHRINKS.0, SHRINKS.1)?;
         let brake =
             SessionStopper { options: RunOptions::new()?, shrinking, stopped: AtomicBool::new(false) };
-        Ok(Self { session, signature, brake: Arc::new(brake), arena: ArenaUse::default(), grown_bytes: 0 })
+        Ok(Self {
+            session,
+            signature,
+            brake: Arc::new(brake),
+            arena: ArenaUse::default(),
+            grown_bytes: 0,
+            _pool: pool,
+        })
     }
 
     /// All outputs of a run, in the model's order.

@@ -83,7 +83,13 @@ fn instances(Instances { count, threads, spinning }: &Instances) -> Vec<Row> {
             "2",
             "Sessions, each on its own thread, 1 to 256.",
         ),
-        row("threads", threads, "Intra-op threads per session, 1 to 256."),
+        open(
+            "threads",
+            written(threads),
+            "one, and all cores while the node is otherwise idle",
+            "1",
+            "Intra-op threads per session, 1 to 256.",
+        ),
         row("spinning", spinning, "Whether idle threads spin between operators."),
     ]
 }

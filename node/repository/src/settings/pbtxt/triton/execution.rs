@@ -121,7 +121,7 @@ pub(super) fn parameter(config: &mut Config, field: &Field) -> Result<Option<(St
             config.warn(field.line, text);
         }
         ("intra_op_thread_count", Ok(threads)) => {
-            config.settings.instances.threads = threads;
+            config.settings.instances.threads = Some(threads);
             config.place("instances.threads", field);
         }
         ("intra_op_thread_count", Err(_)) => {

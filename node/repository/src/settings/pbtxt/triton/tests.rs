@@ -49,7 +49,7 @@ fn a_usual_file_is_read_without_a_warning() {
     let queue = &settings.queue;
     assert_eq!((queue.max, queue.priority_levels, queue.default_priority), (Some(64), 3, Some(2)));
     assert_eq!(queue.timeout, Some(Span(Duration::from_secs(1))));
-    assert_eq!((settings.instances.count, settings.instances.threads), (Some(2), 4));
+    assert_eq!((settings.instances.count, settings.instances.threads), (Some(2), Some(4)));
     assert_eq!(settings.versions, Versions::Latest { latest: 2 });
     assert_eq!(settings.execution.optimization, Optimization::Extended);
     assert_eq!(settings.cache.bytes_max, RESPONSE_CACHE_BYTES);

@@ -1,0 +1,143 @@
+//! Elastic parallelism: a long request uses the cores that no other request needs.
+//!
+//! ```text
+//!   a run ─┬─ under 2 ms, or no core is idle ──────► the worker's own session, on one core
+//!          ├─ many rows or batches of texts ───────► parts, side by side on idle sessions
+//!          └─ the node is otherwise idle ──────────► the version's wide session, on all cores
+//! ```
+//!
+//! The choice is made for each run. A request that arrives meanwhile starts at once and shares the cores until that run or
+//! part ends. It waits only if its own session is lent, and then for one part.
+
+mod cores;
+mod instances;
+mod run_times;
+mod split;
+
+use std::{sync::Arc, time::Duration};
+
+use lineside_node_repository::Signature;
+use lineside_node_runtime::{
+    backend::{RunError, Session, Stopper},
+    measure::RunTime,
+};
+use lineside_wire::Tensor;
+use tokio::time::Instant;
+
+use self::cores::CorePermit;
+pub(crate) use self::{
+    cores::Cores,
+    instances::{Elasticity, Instances, LockedSession},
+    run_times::LONG_RUN,
+};
+use crate::cancellation::Slot;
+
+/// Fewest parts for each core that beat a wide run: with fewer, cores stand idle while the last part runs.
+const PARTS_PER_CORE_MIN: u64 = 2;
+
+/// A worker's session for the time of one request, which counts as a busy core and borrows idle ones.
+pub(crate) struct ElasticSession<'a> {
+    own: &'a mut dyn Session,
+    instances: &'a Instances,
+    /// Stops borrowed sessions together with the own one.
+    slot: &'a Slot,
+    saved: Duration,
+    _core: CorePermit<'a>,
+}
+
+impl<'a> ElasticSession<'a> {
+    pub(crate) fn new(own: &'a mut dyn Session, instances: &'a Instances, slot: &'a Slot) -> Self {
+        Self { own, instances, slot, saved: Duration::ZERO, _core: instances.cores.occupy(instances.threads) }
+    }
+
+    /// Frees the core, and returns about how much longer the request would have taken on it alone.
+    ///
+    /// Call it before the response is sent, or the caller's next request may find the node busy.
+    pub(crate) fn finish(self) -> Duration {
+        self.saved
+    }
+
+    /// Whether the wide session serves so many parts better than idle sessions would.
+    fn prefers_wide(&self, parts: u64) -> bool {
+        let Instances { wide, cores, .. } = self.instances;
+        let has_few_parts = |threads: u32| parts < PARTS_PER_CORE_MIN * u64::from(threads);
+        wide.as_ref().is_some_and(|(wide, threads)| {
+            has_few_parts(*threads) && !wide.is_broken() && cores.are_others_idle()
+        })
+    }
+
+    /// `None` where the run is short or another core is busy.
+    fn run_wide(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Option<Result<Vec<Tensor>, RunError>> {
+        let (wide, threads) = self.instances.wide.as_ref()?;
+        if !self.instances.times().wants_wide(input_bytes(inputs)) {
+            return None;
+        }
+        let _cores = self.instances.cores.borrow_all()?;
+        let mut wide = wide.borrow()?;
+        let ran =
+            self.slot.stopping_also(&wide.session.stopper(), || timed(wide.session.as_mut(), inputs, wanted));
+        wide.count_memory();
+        let Some((outputs, run)) = ran else { return Some(Err(RunError::Stopped)) };
+        if outputs.is_ok() {
+            self.saved += self.instances.times().ran_wide(run, *threads).saturating_sub(run.took);
+        }
+        Some(outputs)
+    }
+
+    fn run_narrow(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
+        let (outputs, run) = timed(self.own, inputs, wanted);
+        outputs.inspect(|_| self.instances.times().ran(run))
+    }
+}
+
+impl Session for ElasticSession<'_> {
+    fn signature(&self) -> &Signature {
+        self.own.signature()
+    }
+
+    fn stopper(&self) -> Arc<dyn Stopper> {
+        self.own.stopper()
+    }
+
+    fn is_on_cpu(&self) -> bool {
+        self.instances.is_on_cpu
+    }
+
+    fn threads(&self) -> usize {
+        if self.instances.is_enabled { 1 + self.instances.cores.idle() } else { 1 }
+    }
+
+    fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
+        let parts =
+            self.instances.part_rows_min.and_then(|min| Some(split::rows(inputs)? / min)).unwrap_or(1);
+        // Most small requests end here, without a lock or a look at the clock.
+        if parts < 2 && self.instances.wide.is_none() {
+            return self.own.run(inputs, wanted);
+        }
+        let splits = 2 <= parts && !self.prefers_wide(parts);
+        let outputs =
+            if splits { self.run_split(inputs, wanted, parts) } else { self.run_wide(inputs, wanted) };
+        outputs.unwrap_or_else(|| self.run_narrow(inputs, wanted))
+    }
+
+    fn run_each(&mut self, batches: &[Vec<Tensor>], wanted: &[usize]) -> Result<Vec<Vec<Tensor>>, RunError> {
+        if batches.len() < 2 || self.threads() == 1 || self.prefers_wide(batches.len() as u64) {
+            return batches.iter().map(|inputs| self.run(inputs, wanted)).collect();
+        }
+        self.run_parts(batches, wanted).map(|(outputs, _)| outputs)
+    }
+}
+
+fn timed(
+    session: &mut dyn Session,
+    inputs: &[Tensor],
+    wanted: &[usize],
+) -> (Result<Vec<Tensor>, RunError>, RunTime) {
+    let begun = Instant::now();
+    let outputs = session.run(inputs, wanted);
+    (outputs, RunTime { input_bytes: input_bytes(inputs), took: begun.elapsed() })
+}
+
+fn input_bytes(tensors: &[Tensor]) -> u64 {
+    tensors.iter().map(|tensor| tensor.bytes.len() as u64).sum()
+}

@@ -1,0 +1,135 @@
+//! The sessions of a version. Each belongs to one worker, and is lent to the others while that one is idle.
+
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError, TryLockError,
+    atomic::{AtomicBool, Ordering},
+};
+
+use lineside_node_runtime::{backend::Session, measure::RunTime};
+
+use super::{Cores, run_times::RunTimes};
+use crate::statistics::Counters;
+
+/// What a version may do with idle cores, as decided when it was loaded. The default is nothing.
+#[derive(Default)]
+pub(crate) struct Elasticity {
+    /// Whether a request may use more cores than its own session has.
+    pub(crate) is_enabled: bool,
+    /// The session that runs on all cores, and their number.
+    pub(crate) wide: Option<(Box<dyn Session>, u32)>,
+    /// Fewest rows of one part of a split run. `None` unless rows are known to be independent of each other.
+    pub(crate) part_rows_min: Option<u64>,
+    /// A run on one core, where one was measured.
+    pub(crate) measured: Option<RunTime>,
+}
+
+/// The sessions of one version, and what its workers have learnt about its runs.
+pub(crate) struct Instances {
+    pub(super) own: Vec<Instance>,
+    pub(super) wide: Option<(Instance, u32)>,
+    pub(super) is_enabled: bool,
+    pub(super) is_on_cpu: bool,
+    /// Cores that a run on a worker's own session keeps busy.
+    pub(super) threads: usize,
+    pub(super) part_rows_min: Option<u64>,
+    pub(super) cores: Arc<Cores>,
+    times: Mutex<RunTimes>,
+}
+
+/// A session, for one thread at a time.
+pub(crate) struct Instance {
+    state: Mutex<LockedSession>,
+    /// Its worker waits for it: a borrower starts no further part.
+    is_claimed: AtomicBool,
+}
+
+/// A session, and the memory that the statistics know it to have grown by.
+pub(crate) struct LockedSession {
+    pub(crate) session: Box<dyn Session>,
+    grown_bytes: u64,
+    counters: Arc<Counters>,
+}
+
+impl Instances {
+    pub(crate) fn new(
+        sessions: Vec<Box<dyn Session>>,
+        elasticity: Elasticity,
+        (threads, is_on_cpu): (u32, bool),
+        cores: Arc<Cores>,
+        counters: &Arc<Counters>,
+    ) -> Self {
+        let Elasticity { is_enabled, wide, part_rows_min, measured } = elasticity;
+        let instance = |session| Instance {
+            state: Mutex::new(LockedSession { session, grown_bytes: 0, counters: Arc::clone(counters) }),
+            is_claimed: AtomicBool::new(false),
+        };
+        let mut times = RunTimes::default();
+        measured.into_iter().for_each(|run| times.ran(run));
+        Self {
+            own: sessions.into_iter().map(instance).collect(),
+            wide: wide.map(|(session, threads)| (instance(session), threads)),
+            is_enabled,
+            is_on_cpu,
+            threads: threads.max(1) as usize,
+            part_rows_min,
+            cores,
+            times: Mutex::new(times),
+        }
+    }
+
+    /// The session of the worker with this number.
+    pub(crate) fn of_worker(&self, number: usize) -> &Instance {
+        &self.own[number]
+    }
+
+    /// Held for one lookup, and only around runs that could use more cores.
+    pub(super) fn times(&self) -> MutexGuard<'_, RunTimes> {
+        self.times.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Instance {
+    /// Gives its worker the session, at the latest after the part that a borrower runs on it.
+    ///
+    /// # Errors
+    /// The backend panicked under a borrower: the session must be replaced.
+    pub(crate) fn claim(&self) -> Result<MutexGuard<'_, LockedSession>, MutexGuard<'_, LockedSession>> {
+        let locked = match self.state.try_lock() {
+            Ok(locked) => Ok(locked),
+            Err(TryLockError::Poisoned(poisoned)) => Err(poisoned),
+            Err(TryLockError::WouldBlock) => {
+                self.is_claimed.store(true, Ordering::Release);
+                let locked = self.state.lock();
+                self.is_claimed.store(false, Ordering::Release);
+                locked
+            }
+        };
+        locked.map_err(|poisoned| {
+            self.state.clear_poison();
+            poisoned.into_inner()
+        })
+    }
+
+    /// `None` while it is in use or wanted, and after a panic in it.
+    pub(super) fn borrow(&self) -> Option<MutexGuard<'_, LockedSession>> {
+        if self.is_claimed() { None } else { self.state.try_lock().ok() }
+    }
+
+    pub(super) fn is_claimed(&self) -> bool {
+        self.is_claimed.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_broken(&self) -> bool {
+        self.state.is_poisoned()
+    }
+}
+
+impl LockedSession {
+    /// Tells the statistics what its latest runs did to its memory.
+    pub(crate) fn count_memory(&mut self) {
+        let before = std::mem::replace(&mut self.grown_bytes, self.session.grown_bytes());
+        if before != self.grown_bytes {
+            self.counters.grew(before, self.grown_bytes);
+        }
+    }
+}

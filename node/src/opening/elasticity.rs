@@ -1,0 +1,56 @@
+//! Decides at load what a version may do with idle cores. Pure.
+
+use lineside_node_repository::{Signature, scan::ScannedModel, settings::Settings};
+use lineside_node_runtime::{backend::Session, measure::Decision, validation::ValidationResult};
+
+use crate::elastic::{Elasticity, LONG_RUN};
+
+/// Smallest model that gets a wide session although no long run was measured, because the size of its real inputs is not
+/// known. Whether a run uses it follows from the times of those before.
+const UNMEASURED_BYTES_MIN: u64 = 1 << 20;
+
+/// What is known of a version once its sessions are open.
+pub(super) struct OpenedVersion<'a> {
+    pub(super) settings: &'a Settings,
+    pub(super) scanned: &'a ScannedModel,
+    pub(super) signature: &'a Signature,
+    pub(super) tried: &'a ValidationResult,
+    pub(super) batching: &'a Decision,
+    pub(super) is_on_cpu: bool,
+}
+
+/// Whether a wide session may pay, as far as is known before the model is opened.
+pub(super) fn may_gain(scanned: &ScannedModel, tried: Option<&ValidationResult>) -> bool {
+    tried.is_none_or(is_long) || UNMEASURED_BYTES_MIN <= scanned.bytes
+}
+
+impl OpenedVersion<'_> {
+    /// Keeps the wide session if the model gains from it. Also returns a finding for a person, where there is one.
+    pub(super) fn elasticity(&self, wide: Option<(Box<dyn Session>, u32)>) -> (Elasticity, Option<String>) {
+        let Self { settings, scanned, tried, batching, .. } = self;
+        if !self.is_on_cpu {
+            return (Elasticity::default(), None);
+        }
+        if settings.instances.is_explicit() {
+            let finding =
+                is_long(tried).then(|| "idle cores are not used, because [instances] is set".to_owned());
+            return (Elasticity::default(), finding);
+        }
+        let varies = self.signature.inputs.iter().any(|input| input.shape.iter().skip(1).any(|dim| *dim < 0));
+        let is_unmeasured = (varies || tried.run.is_none()) && UNMEASURED_BYTES_MIN <= scanned.bytes;
+        let wide = wide.filter(|_| is_long(tried) || is_unmeasured);
+        let finding =
+            wide.as_ref().map(|(_, threads)| format!("a long run on an idle node uses {threads} cores"));
+        // Timings exist only where the measurement found a row's result to be the same alone and in a batch.
+        let has_independent_rows = !tried.measured.timings.is_empty()
+            && !scanned.is_dynamically_quantized
+            && settings.sequence.is_none();
+        // Parts below the best batch size would cost more than their cores give.
+        let part_rows_min = has_independent_rows.then(|| batching.max_size.max(1));
+        (Elasticity { is_enabled: true, wide, part_rows_min, measured: tried.run }, finding)
+    }
+}
+
+fn is_long(tried: &ValidationResult) -> bool {
+    tried.run.is_some_and(|run| LONG_RUN <= run.took)
+}
