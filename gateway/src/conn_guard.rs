@@ -320,6 +320,16 @@ impl WatchedStream {
         }
     }
 
+    /// Starts the keep-alive timeout after a response. hyper does not read again until something wakes the task.
+    fn watch_idle(&mut self, cx: &mut Context<'_>) {
+        let state = self.guard.state();
+        let begins = state.phase == Phase::Idle && self.reading.is_none_or(|(turn, _)| turn != state.turn);
+        drop(state);
+        if begins {
+            let _the_next_read_reports_it = self.wait_to_read(cx);
+        }
+    }
+
     /// Watches a write: the client must take something in time.
     fn watch_write<T>(&mut self, cx: &mut Context<'_>, outcome: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if outcome.is_ready() {
@@ -451,6 +461,7 @@ impl AsyncWrite for WatchedStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_words(cx))?;
+        self.watch_idle(cx);
         // Under TLS, what was written may wait here for the client.
         let outcome = Pin::new(&mut self.stream).poll_flush(cx);
         self.watch_write(cx, outcome)

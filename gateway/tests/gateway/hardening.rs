@@ -1,6 +1,6 @@
 //! What hostile and broken clients send, and what becomes of them.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use lineside_gateway::GatewayConfig;
 
@@ -125,8 +125,16 @@ async fn a_length_cannot_be_hidden_in_a_head_that_begins_before_its_turn() {
 #[tokio::test]
 async fn too_many_headers_and_too_long_ones_are_refused_in_words() {
     let gate = Gate::open();
-    let many: String = (0..120).map(|i| format!("X-{i}: y\r\n")).collect();
-    refused(&gate, &format!("GET /v2 HTTP/1.1\r\nHost: x\r\n{many}\r\n"), 431, "at most 64 headers").await;
+    let head = |headers: usize| {
+        let more: String = (1..headers).map(|i| format!("X-{i}: y\r\n")).collect();
+        format!("GET /v2 HTTP/1.1\r\nHost: x\r\n{more}\r\n")
+    };
+    let mut caller = gate.caller().await;
+    caller.write(head(64)).await;
+    assert_eq!(caller.reply().await.status, 200);
+    for headers in [65, 120] {
+        refused(&gate, &head(headers), 431, "at most 64 headers").await;
+    }
     let long = "y".repeat(40 << 10);
     refused(&gate, &format!("GET /v2 HTTP/1.1\r\nHost: x\r\nX: {long}\r\n\r\n"), 431, "32 KiB").await;
     refused(&gate, &format!("GET /{long}{long} HTTP/1.1\r\nHost: x\r\n\r\n"), 431, "32 KiB").await;
@@ -163,6 +171,18 @@ async fn who_says_nothing_or_never_ends_is_closed_and_the_others_are_served() {
         caller.closed().await;
     }
     eventually("all places are free", async || gate.metric("lineside_http_connections").await <= 1.0).await;
+}
+
+#[tokio::test]
+async fn a_connection_is_closed_when_idle_after_a_request_that_outlasted_every_timeout() {
+    let gate = Gate::with(impatient(config()));
+    let mut caller = gate.caller().await;
+    caller.send("/v2/models/slow/infer", &[], REQUEST).await;
+    eventually("the call waits", async || gate.line.waiting.load(Ordering::SeqCst) == 1).await;
+    gate.caller().await.closed().await;
+    gate.line.go.add_permits(1);
+    assert_eq!(caller.reply().await.status, 200);
+    caller.closed().await;
 }
 
 #[tokio::test]
