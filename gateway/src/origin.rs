@@ -10,6 +10,7 @@
 
 use http::{HeaderMap, HeaderName, header, request::Parts, uri::Authority};
 use lineside_certs::WebName;
+use lineside_gateway_core::headers::OptionalHeaders as _;
 use lineside_wire::{Fault, FaultCode};
 
 /// How browsers say whether a page is of the host that it asks, over HTTPS and to `localhost`.
@@ -20,8 +21,8 @@ const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// # Errors
 /// 403: the page may not.
 pub(crate) fn check(head: &Parts, allowed: &[String]) -> Result<(), Fault> {
-    let Some(origin) = head.headers.get(header::ORIGIN) else {
-        return match head.headers.get(FETCH_SITE) {
+    let Some(origin) = head.headers.first(&header::ORIGIN) else {
+        return match head.headers.first(&FETCH_SITE) {
             Some(site) if site.as_bytes() == b"cross-site" => Err(refused("a page of another host")),
             _ => Ok(()),
         };

@@ -92,7 +92,6 @@ pub(crate) async fn answer(
     origin: &Origin,
     request: Request<Incoming>,
 ) -> Response<OutBody> {
-    guard.begin();
     if grpc::is_grpc(request.headers()) {
         // Over HTTP/1.1 it is refused, and its body left unread.
         let closes = request.version() < Version::HTTP_2;
@@ -100,7 +99,8 @@ pub(crate) async fn answer(
         guard.end(closes);
         return response;
     }
-    exchange(shard, Source::Connection(guard), origin, request.map(InBody::Incoming)).await
+    let (mut head, body) = request.into_parts();
+    exchange(shard, Source::Connection(guard), origin, &mut head, InBody::Incoming(body)).await
 }
 
 /// Runs the stored request of a job through its route.
@@ -109,20 +109,21 @@ pub(crate) async fn run_job(
     JobRun { caller, timeout, request }: JobRun,
 ) -> Response<OutBody> {
     let origin = Origin { address: caller.address, certificate: None };
-    Box::pin(exchange(&shard, Source::Job { caller: &caller, timeout }, &origin, request.map(InBody::Stored)))
-        .await
+    let source = Source::Job { caller: &caller, timeout };
+    let (mut head, body) = request.into_parts();
+    Box::pin(exchange(&shard, source, &origin, &mut head, InBody::Stored(body))).await
 }
 
 async fn exchange(
     shard: &Arc<Shard>,
     source: Source<'_>,
     origin: &Origin,
-    request: Request<InBody>,
+    head: &mut Parts,
+    mut body: InBody,
 ) -> Response<OutBody> {
-    let (head, mut body) = request.into_parts();
     let is_question = head.method.is_safe();
     let path = head.uri.path().to_owned();
-    let mut exchange = Exchange::new(shard, source, &head, &body);
+    let mut exchange = Exchange::new(shard, source, head, &body);
     let span = tracing::debug_span!("request", id = ?exchange.state.id, path);
     let outcome = match exchange.serve(head, &path, &mut body, origin).instrument(span).await {
         // Work for a model that may still turn up is worth another try. Who asks what there is gets what is known.
@@ -133,7 +134,7 @@ async fn exchange(
         exchange.state.body_read = body::skim(&mut body).await;
     }
     exchange.count(&outcome);
-    exchange.finish(outcome)
+    exchange.finish(outcome, std::mem::take(&mut head.headers))
 }
 
 impl<'a> Exchange<'a> {
@@ -162,7 +163,7 @@ impl<'a> Exchange<'a> {
 
     async fn serve(
         &mut self,
-        mut head: Parts,
+        head: &mut Parts,
         path: &str,
         body: &mut InBody,
         origin: &Origin,
@@ -170,7 +171,7 @@ impl<'a> Exchange<'a> {
         let shard = self.shard;
         let Gateway { cluster, shared, .. } = &***shard;
         if let Source::Connection(guard) = self.source {
-            framing::check(&head, guard).inspect_err(|_| self.state.broken = true)?;
+            framing::check(head, guard).inspect_err(|_| self.state.broken = true)?;
         }
         let route = Route::find(&head.method, path)?;
         let operation = route.operation;
@@ -188,10 +189,11 @@ impl<'a> Exchange<'a> {
             }
         }
         if operation.is_free {
-            return Ok(free(shard, operation, &head, &self.state.id));
+            return Ok(free(shard, operation, head, &self.state.id));
         }
+        let config = shared.config();
         if operation.verb.acts() {
-            origin::check(&head, &shared.config().allowed_origins)?;
+            origin::check(head, &config.allowed_origins)?;
         }
         let (caller, job_timeout) = match self.source {
             Source::Job { caller, timeout } => (caller.clone().with_headers(&head.headers), Some(timeout)),
@@ -204,9 +206,9 @@ impl<'a> Exchange<'a> {
         if let Some(permission) = operation.permission.filter(|_| !operation.checks_itself) {
             shared.may(&caller, permission, route.model())?;
         }
-        let accepts = shared.config().compression.then(|| codec::accepted(&head.headers));
+        let accepts = config.compression.then(|| codec::accepted(&head.headers));
         let mut ctx = RequestContext {
-            timeout: headers::timeout(&head.headers, shared.config().deadline_max)?,
+            timeout: headers::timeout(&head.headers, config.deadline_max)?,
             gateway: &shard.gateway,
             state: &mut self.state,
             head,
@@ -216,6 +218,7 @@ impl<'a> Exchange<'a> {
             job_timeout,
             is_model_paid: model.is_some(),
         };
+        drop(config);
         let answer = match jobs::later(&ctx, shard.services.jobs(), operation) {
             Some(later) => Box::pin(later.submit(&mut ctx, route.target.as_ref())).await?,
             None => handle(shard, ctx, route).await?,
@@ -252,15 +255,19 @@ impl<'a> Exchange<'a> {
     }
 
     /// Writes the head of the answer, and counts it.
-    fn finish(mut self, outcome: Result<HttpResponse, Rejection>) -> Response<OutBody> {
+    fn finish(&mut self, outcome: Result<HttpResponse, Rejection>, reused: HeaderMap) -> Response<OutBody> {
         self.finished = true;
         let (flight, mut response) = match outcome {
-            Ok(answer) => (self.explains.then(|| answer.flight.clone()).flatten(), answer.into_response()),
+            Ok(answer) => {
+                (self.explains.then(|| answer.flight.clone()).flatten(), answer.into_response(reused))
+            }
             Err(rejection) => (rejection.flight(), self.refused(rejection)),
         };
         let status = response.status();
         let headers = response.headers_mut();
-        self.limits(headers);
+        if !self.state.left.is_empty() {
+            self.state.left.write(headers, self.shard.shared.config().x_ratelimit);
+        }
         let closes = self.state.broken || !self.state.body_read;
         if closes && self.in_turn {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -303,10 +310,6 @@ impl<'a> Exchange<'a> {
         }
         rejection.into_response(request_id)
     }
-
-    fn limits(&self, headers: &mut HeaderMap) {
-        self.state.left.write(headers, self.shard.shared.config().x_ratelimit);
-    }
 }
 
 async fn handle(
@@ -319,7 +322,7 @@ async fn handle(
     match operation.endpoint {
         Endpoint::Infer => infer::answer(ctx, target).await,
         Endpoint::Rpc => methods::answer(shard, &mut ctx).await,
-        Endpoint::RpcSocket => socket::upgrade(shard, ctx),
+        Endpoint::RpcSocket => socket::upgrade(shard, &mut ctx),
         Endpoint::ServerMetadata => Ok(rest::server()),
         Endpoint::Models => Ok(rest::models(&ctx)),
         Endpoint::ModelMetadata => rest::model(&ctx, target).await,
@@ -348,9 +351,9 @@ async fn handle(
         }
         Endpoint::OpenApi => Ok(openapi::document()),
         Endpoint::Docs => Ok(openapi::page()),
-        Endpoint::Page => web_ui::file(&ctx.head),
+        Endpoint::Page => web_ui::file(ctx.head),
         Endpoint::Live | Endpoint::Ready | Endpoint::Health | Endpoint::Metrics => {
-            Ok(free(shard, operation, &ctx.head, &ctx.state.id))
+            Ok(free(shard, operation, ctx.head, &ctx.state.id))
         }
     }
 }

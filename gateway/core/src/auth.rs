@@ -18,7 +18,7 @@ use lineside_wire::{ApiKey, Fault, FaultCode, Role, gateway_method, method};
 use crate::{
     config::{KeysMode, ModelControl},
     errors::{Rejection, shown_name},
-    headers,
+    headers::{self, OptionalHeaders as _},
     limit::{ClientKey, machine_at},
     metrics::Reason,
     proxies,
@@ -368,20 +368,23 @@ fn needed() -> Rejection {
 /// The key, or the name, that a head shows: what is a key of a cluster before what is a name, `X-Api-Key` before
 /// `Authorization`.
 fn shown(headers: &HeaderMap) -> Option<&[u8]> {
-    let own = headers.get(headers::API_KEY).map(|value| value.as_bytes().trim_ascii());
-    let bearer = headers.get(header::AUTHORIZATION).and_then(|value| {
+    let own = headers.first(&headers::API_KEY).map(|value| value.as_bytes().trim_ascii());
+    let bearer = headers.first(&header::AUTHORIZATION).and_then(|value| {
         let (scheme, text) = value.as_bytes().split_at_checked(BEARER.len())?;
         scheme.eq_ignore_ascii_case(BEARER.as_bytes()).then(|| text.trim_ascii())
     });
     // A browser lets a page set no other header of a request for a WebSocket.
-    let protocols = headers
-        .get_all(header::SEC_WEBSOCKET_PROTOCOL)
-        .iter()
-        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    let offered = protocols.filter_map(|name| name.trim_ascii().strip_prefix(KEY_PROTOCOL)).next();
+    let offered = headers.has(&header::SEC_WEBSOCKET_PROTOCOL).then(|| offered(headers)).flatten();
     let is_key = |text: &&[u8]| text.starts_with(API_KEY_MARK.as_bytes());
     let shown = own.filter(is_key).or_else(|| bearer.filter(is_key)).or(offered).or(own).or(bearer);
     shown.filter(|text| !text.is_empty())
+}
+
+/// The key among the sub-protocols of a WebSocket.
+fn offered(headers: &HeaderMap) -> Option<&[u8]> {
+    let lines = headers.get_all(header::SEC_WEBSOCKET_PROTOCOL).into_iter();
+    let mut names = lines.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    names.find_map(|name| name.trim_ascii().strip_prefix(KEY_PROTOCOL))
 }
 
 /// What a key's own words allow. A list of models is asked for without one, and has those that the key may use.

@@ -11,13 +11,14 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::poll_immediate;
 use http::StatusCode;
 use http_body_util::{BodyExt, combinators::UnsyncBoxBody};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use lineside_wire::{Fault, FaultCode, TENSOR_ALIGN};
 use tokio::time::Instant;
 
-use crate::errors::Rejection;
+use crate::{errors::Rejection, self_wake};
 
 /// The body of a request.
 pub enum InBody {
@@ -33,7 +34,7 @@ impl hyper::body::Body for InBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
         match self.get_mut() {
-            Self::Incoming(body) => Pin::new(body).poll_frame(cx),
+            Self::Incoming(body) => self_wake::poll_frame(body, cx),
             Self::Stored(bytes) => {
                 Poll::Ready((!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))))
             }
@@ -226,34 +227,40 @@ pub fn detached(bytes: Bytes) -> Bytes {
 
 /// The next piece; trailers are passed over.
 pub async fn next(body: &mut InBody, limits: BodyLimits) -> Result<Option<Bytes>, Rejection> {
-    let idle = Instant::now() + limits.idle_max;
     loop {
-        match tokio::time::timeout_at(idle.min(limits.deadline), body.frame()).await {
-            Ok(Some(Ok(frame))) => {
-                if let Ok(data) = frame.into_data() {
-                    return Ok(Some(data));
-                }
+        // A small body arrives with its head, and needs neither the clock nor a timer.
+        let frame = match poll_immediate(body.frame()).await {
+            Some(frame) => frame,
+            None => {
+                let idle = Instant::now() + limits.idle_max;
+                let frame = tokio::time::timeout_at(idle.min(limits.deadline), body.frame()).await;
+                frame.map_err(|_| too_slow(limits, idle))?
             }
-            Ok(None) => return Ok(None),
-            Ok(Some(Err(error))) => {
+        };
+        match frame.map(|frame| frame.map(Frame::into_data)) {
+            Some(Ok(Ok(data))) => return Ok(Some(data)),
+            Some(Ok(Err(_trailers))) => {}
+            Some(Err(error)) => {
                 return Err(Rejection::bad_request(format!("the body of the request is broken: {error}")));
             }
-            Err(_) if limits.is_named && limits.deadline <= idle => {
-                let text = "the request timed out before its body was complete";
-                return Err(Fault::new(FaultCode::DeadlineExceeded, text).into());
-            }
-            // A client that paused is to blame, whichever of the gateway's own limits comes first: by default they are
-            // equal.
-            Err(_) => {
-                let text = if limits.deadline <= idle {
-                    "the request body was not received in time".to_owned()
-                } else {
-                    format!("the request body stalled for {:?}", limits.idle_max)
-                };
-                return Err(Rejection::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT", text));
-            }
+            None => return Ok(None),
         }
     }
+}
+
+/// Rejects a body whose next piece came neither by `idle` nor by its deadline.
+fn too_slow(limits: BodyLimits, idle: Instant) -> Rejection {
+    if limits.is_named && limits.deadline <= idle {
+        let text = "the request timed out before its body was complete";
+        return Fault::new(FaultCode::DeadlineExceeded, text).into();
+    }
+    // A client that paused is to blame, whichever of the gateway's own limits comes first: by default they are equal.
+    let text = if limits.deadline <= idle {
+        "the request body was not received in time".to_owned()
+    } else {
+        format!("the request body stalled for {:?}", limits.idle_max)
+    };
+    Rejection::new(StatusCode::REQUEST_TIMEOUT, "REQUEST_TIMEOUT", text)
 }
 
 pub fn too_long(max: usize) -> Rejection {

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 pub use self::pack::pack;
 pub(crate) use self::unpack::collect;
-use crate::errors::Rejection;
+use crate::{errors::Rejection, headers::OptionalHeaders as _};
 
 /// How bytes are packed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +43,9 @@ impl Encoding {
 /// # Errors
 /// 415: in a form that the gateway does not read, or several times over.
 pub fn of_request(headers: &HeaderMap) -> Result<Option<Encoding>, Rejection> {
+    if !headers.has(&header::CONTENT_ENCODING) {
+        return Ok(None);
+    }
     let unknown =
         |text: String| Rejection::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_MEDIA_TYPE", text);
     let mut packed = None;
@@ -87,6 +90,9 @@ impl Accepts {
 
 /// What the client of a request takes, by its `Accept-Encoding`: a list of names, each with a weight `q`.
 pub fn accepted(headers: &HeaderMap) -> Accepts {
+    if !headers.has(&header::ACCEPT_ENCODING) {
+        return Accepts::default();
+    }
     let mut gzip = None;
     let mut deflate = None;
     let mut identity = None;

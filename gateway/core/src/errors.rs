@@ -105,6 +105,9 @@ pub fn known_so_far(cluster: &dyn Cluster, fault: Fault) -> Fault {
 
 /// The name of a model as a client sent it, for a message: only as far as a name can be long.
 pub fn shown_name(name: &str) -> String {
+    if name.len() <= ModelName::BYTES_MAX {
+        return name.to_owned();
+    }
     name.chars().take(ModelName::BYTES_MAX).collect()
 }
 

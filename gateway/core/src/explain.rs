@@ -8,7 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use lineside_wire::{NodeId, RunReport};
 use serde::Serialize;
 
-use crate::routing::Source;
+use crate::{headers::OptionalHeaders as _, routing::Source};
 
 /// Asks for the record; `?explain` in the path does the same.
 const EXPLAIN: HeaderName = HeaderName::from_static("x-explain");
@@ -66,7 +66,7 @@ struct Record<'a> {
 /// Whether a request asks for its record: `X-Explain` with anything but 0 or false, or `explain` in the query.
 pub fn is_asked(headers: &HeaderMap, uri: &Uri) -> bool {
     let off = |value: &str| matches!(value, "0" | "false");
-    let by_header = headers.get(EXPLAIN).is_some_and(|value| !off(value.to_str().unwrap_or_default()));
+    let by_header = headers.first(&EXPLAIN).is_some_and(|value| !off(value.to_str().unwrap_or_default()));
     by_header
         || uri.query().is_some_and(|query| {
             query.split('&').any(|pair| {

@@ -26,11 +26,35 @@ pub const AFFINITY_BYTES_MAX: usize = 128;
 /// Longest id that a client may give its request: longer than any in use, shorter than a line of a log.
 const REQUEST_ID_BYTES_MAX: usize = 128;
 
+/// Look-ups for headers that most requests do not have.
+///
+/// A request is asked for some twenty of them and has a handful of others. Comparing a name with those costs a fraction
+/// of hashing it.
+pub trait OptionalHeaders {
+    /// Whether there is a header of this name.
+    fn has(&self, name: &HeaderName) -> bool;
+
+    /// Its first value.
+    fn first(&self, name: &HeaderName) -> Option<&HeaderValue>;
+}
+
+impl OptionalHeaders for HeaderMap {
+    #[inline]
+    fn has(&self, name: &HeaderName) -> bool {
+        self.keys().any(|own| own == name)
+    }
+
+    #[inline]
+    fn first(&self, name: &HeaderName) -> Option<&HeaderValue> {
+        if self.has(name) { self.get(name) } else { None }
+    }
+}
+
 /// The client's id for its request, or a new one where it gave none that is safe to write into a log.
 pub fn request_id(headers: &HeaderMap) -> HeaderValue {
     let safe = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_.:/+=@".contains(byte);
     headers
-        .get(REQUEST_ID)
+        .first(&REQUEST_ID)
         .filter(|id| !id.is_empty() && id.len() <= REQUEST_ID_BYTES_MAX && id.as_bytes().iter().all(safe))
         // Copied: a clone would keep the connection's read buffer.
         .and_then(|id| HeaderValue::from_bytes(id.as_bytes()).ok())
@@ -39,15 +63,17 @@ pub fn request_id(headers: &HeaderMap) -> HeaderValue {
 
 /// 128 random bits as hexadecimal digits.
 pub fn new_request_id() -> HeaderValue {
-    digits(&rand::random())
+    // An array would take a random word for each of its bytes.
+    digits(&rand::random::<u128>().to_ne_bytes())
 }
 
 /// 128 bits as hexadecimal digits.
 pub fn digits(bytes: &[u8; 16]) -> HeaderValue {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    // Computed rather than looked up, so that the loop is vectorised.
+    let digit = |half: u8| half + if half < 10 { b'0' } else { b'a' - 10 };
     let mut text = [[0; 2]; 16];
     for (pair, byte) in text.iter_mut().zip(bytes) {
-        *pair = [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]];
+        *pair = [digit(byte >> 4), digit(byte & 15)];
     }
     HeaderValue::from_bytes(text.as_flattened()).expect("hexadecimal digits are legal")
 }
@@ -57,7 +83,7 @@ pub fn digits(bytes: &[u8; 16]) -> HeaderValue {
 /// # Errors
 /// The header is there but no whole number of milliseconds within the limits.
 pub fn timeout(headers: &HeaderMap, max: Duration) -> Result<Option<Duration>, Rejection> {
-    let Some(value) = headers.get(TIMEOUT) else { return Ok(None) };
+    let Some(value) = headers.first(&TIMEOUT) else { return Ok(None) };
     let digits = value.to_str().unwrap_or_default().trim();
     let ms = digits.parse::<u32>().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()));
     let timeout = ms.map(|ms| Duration::from_millis(ms.into()));
@@ -75,7 +101,7 @@ pub fn timeout(headers: &HeaderMap, max: Duration) -> Result<Option<Duration>, R
 /// # Errors
 /// The header is no whole number, or says more than there is.
 pub fn json_length(headers: &HeaderMap, body_length: usize) -> Result<Option<usize>, Rejection> {
-    let Some(value) = headers.get(JSON_LENGTH) else { return Ok(None) };
+    let Some(value) = headers.first(&JSON_LENGTH) else { return Ok(None) };
     let digits = value.to_str().unwrap_or_default().trim();
     let length = digits.parse::<usize>().ok().filter(|_| digits.bytes().all(|byte| byte.is_ascii_digit()));
     match length {
@@ -91,7 +117,7 @@ pub fn json_length(headers: &HeaderMap, body_length: usize) -> Result<Option<usi
 
 /// Where binary tensors begin in the body, as far as its head says; nothing is checked yet.
 pub(crate) fn tensors_at(headers: &HeaderMap) -> usize {
-    let length = headers.get(JSON_LENGTH).and_then(|value| value.to_str().ok());
+    let length = headers.first(&JSON_LENGTH).and_then(|value| value.to_str().ok());
     length.and_then(|digits| digits.trim().parse().ok()).unwrap_or(0)
 }
 
@@ -100,7 +126,7 @@ pub(crate) fn tensors_at(headers: &HeaderMap) -> usize {
 /// # Errors
 /// The header is there but too long, or no text.
 pub fn affinity(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
-    let Some(value) = headers.get(AFFINITY) else { return Ok(None) };
+    let Some(value) = headers.first(&AFFINITY) else { return Ok(None) };
     let text = value.to_str().ok().map(str::trim).filter(|text| text.len() <= AFFINITY_BYTES_MAX);
     match text {
         Some(text) => Ok((!text.is_empty()).then(|| text.to_owned())),
@@ -112,7 +138,7 @@ pub fn affinity(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
 
 /// The client's trace, when it is one.
 pub fn traceparent(headers: &HeaderMap) -> Option<String> {
-    valid_traceparent(headers.get(TRACEPARENT)?.to_str().ok()?)
+    valid_traceparent(headers.first(&TRACEPARENT)?.to_str().ok()?)
 }
 
 /// Puts another trace in place of the client's.
@@ -147,6 +173,13 @@ mod tests {
             let id = request_id(&headers(REQUEST_ID, unsafe_id));
             assert_ne!(id, unsafe_id);
             assert_eq!(id.len(), 32);
+        }
+    }
+
+    #[test]
+    fn digits_are_those_of_the_number() {
+        for number in [0, u128::MAX, 0x0123_4567_89ab_cdef_fedc_ba98_7654_3210] {
+            assert_eq!(digits(&number.to_be_bytes()), format!("{number:032x}"));
         }
     }
 

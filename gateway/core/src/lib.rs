@@ -36,6 +36,7 @@ pub mod response;
 pub mod rfc3339;
 pub mod route;
 pub mod routing;
+pub mod self_wake;
 pub mod shared;
 pub mod shared_memory;
 pub mod tls;

@@ -4,7 +4,7 @@ use std::{fmt, net::IpAddr, str::FromStr};
 
 use http::{HeaderMap, HeaderName, header};
 
-use crate::shared::Shared;
+use crate::{headers::OptionalHeaders as _, shared::Shared};
 
 /// Where proxies write for whom they ask, the nearest to us last.
 pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -117,8 +117,8 @@ impl Shared {
     pub(crate) fn is_from_here(&self, from: IpAddr, headers: &HeaderMap) -> bool {
         let from = from.to_canonical();
         (from.is_loopback() || from == self.config().http.ip())
-            && !headers.contains_key(FORWARDED_FOR)
-            && !headers.contains_key(header::FORWARDED)
+            && !headers.has(&FORWARDED_FOR)
+            && !headers.has(&header::FORWARDED)
     }
 }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderValue, request::Parts};
+use http::{HeaderValue, Uri, request::Parts};
 use lineside_wire::{CallContext, Fault, ModelInfo};
 use tokio::time::Instant;
 
@@ -45,7 +45,7 @@ pub struct RequestState {
 pub struct RequestContext<'a> {
     pub gateway: &'a Arc<Gateway>,
     pub state: &'a mut RequestState,
-    pub head: Parts,
+    pub head: &'a mut Parts,
     pub body: &'a mut InBody,
     /// Where its connection comes from.
     pub origin: &'a Origin,
@@ -93,13 +93,15 @@ impl<'a> RequestContext<'a> {
         Ok(Inference::new(self.gateway, self.caller, envelope).over_http(self.state))
     }
 
-    /// As [`Self::inference`], and frees the headers: they are slices of the connection's read buffer, which hyper reuses
-    /// once nobody holds it.
+    /// As [`Self::inference`], and frees the headers: they are slices of a read buffer, which a waiting request need not
+    /// hold.
     ///
     /// # Errors
     /// The affinity header is invalid.
     pub fn into_inference(self) -> Result<Inference<'a>, Rejection> {
         let envelope = self.envelope()?;
+        self.head.headers.clear();
+        self.head.uri = Uri::default();
         Ok(Inference::new(self.gateway, self.caller, envelope).over_http(self.state))
     }
 

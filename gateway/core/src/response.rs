@@ -1,5 +1,7 @@
 //! An answer on its way into HTTP.
 
+use std::cell::RefCell;
+
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
@@ -18,8 +20,13 @@ use crate::{
 const NODE: HeaderName = HeaderName::from_static("x-lineside-node");
 const ATTEMPTS: HeaderName = HeaderName::from_static("x-lineside-attempts");
 
-/// Headers of most answers: type, length, id, node, attempts and both limits.
-const HEADERS: usize = 8;
+const JSON: &str = "application/json";
+
+/// Largest header map of a request that its response reuses, in entries. An idle connection keeps that map: 2.5 KB.
+const REUSED_HEADERS_MAX: usize = 24;
+
+/// Nodes whose header a thread keeps prepared: more than serve one line.
+const PREPARED_NODES: usize = 32;
 
 /// Tells proxies to pass events on as they come.
 const UNBUFFERED: (HeaderName, HeaderValue) =
@@ -52,7 +59,7 @@ pub struct HttpResponse {
 impl HttpResponse {
     pub fn json<T: Serialize>(status: StatusCode, value: &T) -> Self {
         let json = serde_json::to_vec(value).expect("our own types are JSON");
-        Self::text(status, "application/json", json)
+        Self::text(status, JSON, json)
     }
 
     pub fn text(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Self {
@@ -113,31 +120,53 @@ impl HttpResponse {
         Self { node: flight.node, attempts: Some(flight.attempts), flight: Some(flight), ..self }
     }
 
-    pub fn into_response(self) -> Response<OutBody> {
-        let mut headers = HeaderMap::with_capacity(HEADERS);
+    /// Returns the response, in the memory of the request's `headers`. hyper reads the next request into the same again.
+    pub fn into_response(self, mut headers: HeaderMap) -> Response<OutBody> {
+        if headers.capacity() > REUSED_HEADERS_MAX {
+            headers = HeaderMap::new();
+        }
+        headers.clear();
         if !self.content_type.is_empty() && self.status != StatusCode::NO_CONTENT {
-            headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(self.content_type));
+            let content_type = match self.content_type {
+                JSON => const { HeaderValue::from_static(JSON) },
+                other => HeaderValue::from_static(other),
+            };
+            headers.insert(header::CONTENT_TYPE, content_type);
         }
         if let Some(length) = self.json_length {
             headers.insert(headers::JSON_LENGTH, length.into());
         }
         if let Some(node) = self.node {
-            headers.insert(NODE, headers::digits(node.as_bytes()));
+            headers.insert(NODE, node_header(node));
         }
         match self.attempts {
             // Nearly always.
-            Some(1) => drop(headers.insert(ATTEMPTS, HeaderValue::from_static("1"))),
+            Some(1) => drop(headers.insert(ATTEMPTS, const { HeaderValue::from_static("1") })),
             Some(attempts) => drop(headers.insert(ATTEMPTS, u64::from(attempts).into())),
             None => {}
         }
         if let Some(source) = self.flight.and_then(|flight| flight.source) {
             source.headers(|name, value| drop(headers.insert(name, value)));
         }
-        headers.extend(self.headers);
+        if !self.headers.is_empty() {
+            headers.extend(self.headers);
+        }
         let mut response = Response::new(self.body);
         (*response.status_mut(), *response.headers_mut()) = (self.status, headers);
         response
     }
+}
+
+/// Returns a node's id as a header value, which is written and validated only once for most nodes.
+fn node_header(node: NodeId) -> HeaderValue {
+    thread_local! {
+        static PREPARED: RefCell<[Option<(NodeId, HeaderValue)>; PREPARED_NODES]> = RefCell::default();
+    }
+    PREPARED.with_borrow_mut(|prepared| {
+        let slot = &mut prepared[usize::from(node.as_bytes()[0]) % PREPARED_NODES];
+        slot.take_if(|(known, _)| *known != node);
+        slot.get_or_insert_with(|| (node, headers::digits(node.as_bytes()))).1.clone()
+    })
 }
 
 impl Rejection {
@@ -159,9 +188,9 @@ impl Rejection {
 
     /// The same with this JSON as its body.
     pub fn with_body(self, body: Vec<u8>) -> Response<OutBody> {
-        let mut answer = HttpResponse::text(self.status, "application/json", body);
+        let mut answer = HttpResponse::text(self.status, JSON, body);
         (answer.node, answer.attempts) = (self.node, self.attempts);
-        let mut response = answer.into_response();
+        let mut response = answer.into_response(HeaderMap::new());
         let headers = response.headers_mut();
         if let Some(seconds) = self.retry_after_seconds() {
             headers.insert(header::RETRY_AFTER, seconds.into());
@@ -176,5 +205,26 @@ impl Rejection {
             headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         }
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_that_share_a_slot_keep_their_own_headers() {
+        for last in [1, 1, 2, 1] {
+            let mut id = [0; 16];
+            id[15] = last;
+            assert_eq!(node_header(NodeId::from_bytes(id)), format!("{last:032x}"));
+        }
+    }
+
+    #[test]
+    fn no_header_of_the_request_reaches_the_response() {
+        let request = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static("secret"))]);
+        let response = HttpResponse::json(StatusCode::OK, &1).into_response(request);
+        assert_eq!(response.headers().keys().collect::<Vec<_>>(), [header::CONTENT_TYPE]);
     }
 }

@@ -11,7 +11,7 @@ mod ollama;
 mod operation;
 mod server;
 
-use std::{borrow::Cow, collections::HashMap, sync::LazyLock};
+use std::{borrow::Cow, sync::LazyLock};
 
 use http::{Method, StatusCode};
 use percent_encoding::percent_decode_str;
@@ -155,22 +155,17 @@ impl<'a> Route<'a> {
     }
 }
 
-/// The first row of each path that names nothing: most requests are for others, and need not be compared with each.
-static FIXED: LazyLock<HashMap<&str, &Operation>> = LazyLock::new(|| {
-    let mut rows = HashMap::new();
-    for operation in operations() {
-        for path in operation.paths.iter().filter(|path| !path.contains('{')) {
-            rows.entry(*path).or_insert(operation);
-        }
-    }
-    rows
+/// The paths that name nothing, with their rows. Most differ from a request's in length, so a search is cheaper than a hash.
+static FIXED: LazyLock<Vec<(&str, &Operation)>> = LazyLock::new(|| {
+    let rows = operations().flat_map(|operation| operation.paths.iter().map(move |path| (*path, operation)));
+    rows.filter(|(path, _)| !path.contains('{')).collect()
 });
 
 /// The first row of what is at a path, and what the path names.
 fn at(path: &str) -> Option<(&'static Operation, Option<Target<'_>>)> {
     let path = path.strip_suffix('/').filter(|shorter| shorter.len() > 1).unwrap_or(path);
     // A path that is written out goes before one with a parameter: `/v2/models/stats` is about no model named stats.
-    if let Some(operation) = FIXED.get(path) {
+    if let Some(&(_, operation)) = FIXED.iter().find(|(fixed, _)| *fixed == path) {
         return Some((operation, None));
     }
     operations().find_map(|operation| {
@@ -179,24 +174,29 @@ fn at(path: &str) -> Option<(&'static Operation, Option<Target<'_>>)> {
     })
 }
 
-/// What a path names that this template stands for.
-fn named<'a>(template: &str, path: &'a str) -> Option<Option<Target<'a>>> {
+/// What a path names that this template stands for. A parameter is a whole segment.
+fn named<'a>(mut template: &str, mut path: &'a str) -> Option<Option<Target<'a>>> {
     let mut model = None;
     let mut version = None;
-    let mut parts = path.split('/');
-    for wanted in template.split('/') {
-        let part = parts.next()?;
-        match wanted {
-            "{model}" => model = Some(part),
-            "{version}" => version = Some(part),
+    while !template.is_empty() {
+        path = path.strip_prefix(take_until(&mut template, b'{'))?;
+        match take_until(&mut template, b'/') {
+            "" => {}
+            "{model}" => model = Some(take_until(&mut path, b'/')),
+            "{version}" => version = Some(take_until(&mut path, b'/')),
             // There is one repository, whatever clients call it, and one owner. An id is read where it is needed.
-            "{repository}" | "{owner}" | "{id}" | "{region}" | "{file}" => {}
-            _ if wanted == part => {}
-            _ => return None,
+            _ => _ = take_until(&mut path, b'/'),
         }
     }
     let target = |model| Target { model: decoded(model), version: version.map(decoded) };
-    parts.next().is_none().then(|| model.map(target))
+    path.is_empty().then(|| model.map(target))
+}
+
+/// Takes what comes before the ASCII character `end` off the text, or all of it.
+fn take_until<'a>(text: &mut &'a str, end: u8) -> &'a str {
+    let (taken, rest) = text.split_at(text.bytes().position(|byte| byte == end).unwrap_or(text.len()));
+    *text = rest;
+    taken
 }
 
 /// The region of shared memory that a path names.
@@ -224,6 +224,9 @@ fn moved(model: &str) -> Rejection {
 
 /// A path segment without its percent signs. What does not decode stays as it is: it names no model.
 fn decoded(segment: &str) -> Cow<'_, str> {
+    if !segment.as_bytes().contains(&b'%') {
+        return Cow::Borrowed(segment);
+    }
     percent_decode_str(segment).decode_utf8().unwrap_or(Cow::Borrowed(segment))
 }
 
@@ -298,6 +301,9 @@ mod tests {
             "/v2/health",
             "/v2/models/add/versions",
             "/v2/models/add/infer/now",
+            "/v2/models/add/inference",
+            "/v2/models/add/more/infer",
+            "/v2/modelsadd/infer",
             "/v2/models/add/versions/3/infer/now",
             "/v2/models/add/versions/3/infer/now/then",
             "/metrics/x",

@@ -270,6 +270,9 @@ impl Shared {
 
     /// Says "busy" to a request whose body would be read in vain. It takes no place yet: a slow body holds up nobody.
     pub fn has_room(&self, client: ClientKey) -> Result<(), Fault> {
+        if self.in_flight.is_free_for_all() {
+            return Ok(());
+        }
         self.in_flight.has_room(self.sharer(client)).map_err(|crowded| self.crowded(crowded))
     }
 

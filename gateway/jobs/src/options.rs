@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use lineside_gateway_core::{errors::Rejection, rfc3339};
+use lineside_gateway_core::{errors::Rejection, headers::OptionalHeaders as _, rfc3339};
 use lineside_jobs::UnixMs;
 
 const PREFER: HeaderName = HeaderName::from_static("prefer");
@@ -37,6 +37,9 @@ pub(super) struct Preference {
 impl Preference {
     pub(super) fn of(headers: &HeaderMap) -> Self {
         let mut preference = Self::default();
+        if !headers.has(&PREFER) {
+            return preference;
+        }
         let lists = headers.get_all(PREFER).iter().filter_map(|value| value.to_str().ok());
         for one in lists.flat_map(|list| list.split(',')) {
             let one = one.split(';').next().unwrap_or_default();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use http::{HeaderName, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use lineside_gateway_api::openai;
 use lineside_gateway_core::{
     auth::{Caller, Permission},
@@ -178,7 +178,7 @@ pub(super) async fn collected(outcome: Result<HttpResponse, Rejection>) -> lines
             let body = openai::error_body(&rejection);
             rejection.with_body(body)
         },
-        HttpResponse::into_response,
+        |answer| answer.into_response(HeaderMap::new()),
     );
     run::stored(response).await.unwrap_or_else(|error| run::internal_error(&error))
 }

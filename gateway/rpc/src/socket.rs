@@ -59,8 +59,8 @@ pub(crate) type Outbox = mpsc::Sender<Out>;
 ///
 /// # Errors
 /// The request asks for no WebSocket, or may not have one.
-pub fn upgrade(shard: &Arc<Shard>, mut ctx: RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    let headers = match handshake::accept(&ctx.head) {
+pub fn upgrade(shard: &Arc<Shard>, ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
+    let headers = match handshake::accept(ctx.head) {
         Ok(headers) => headers,
         Err(Declined { rejection, headers }) if headers.is_empty() => return Err(*rejection),
         Err(Declined { rejection, headers }) => {

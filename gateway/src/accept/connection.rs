@@ -6,7 +6,15 @@
 //!                 anything else ─────────────── http/1.1 ─► HTTP/1.1
 //! ```
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    future::poll_fn,
+    net::SocketAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use http::{Request, Response, StatusCode};
 use hyper::{
@@ -16,7 +24,7 @@ use hyper::{
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
 use lineside_gateway_core::{
-    auth::Origin, body::OutBody, errors::Rejection, headers::request_id, shared::Connection, tls,
+    auth::Origin, body::OutBody, errors::Rejection, headers::request_id, self_wake, shared::Connection, tls,
 };
 use lineside_gateway_grpc as grpc;
 use lineside_gateway_rpc::services::Shard;
@@ -31,9 +39,6 @@ use crate::{
     },
     router,
 };
-
-/// Most headers of a request: twice what browsers send.
-const HEADERS_MAX: usize = 64;
 
 /// The buffer of a connection: a whole head, and pieces of a body. It bounds what an idle attacker can hold.
 const BUFFER_BYTES_MAX: usize = 2 * HEAD_BYTES_MAX;
@@ -222,6 +227,8 @@ impl HttpConn {
             let shard = &self.shard;
             let guard = &guard;
             let origin = &self.origin;
+            // At once: hyper reads on before it polls the request, and must not find the head's timeout running.
+            guard.begin();
             async move {
                 let response = answer(shard, self.serves, guard, origin, request).await;
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -230,19 +237,19 @@ impl HttpConn {
                 Ok::<_, Infallible>(response.map(|body| guard.outgoing(body)))
             }
         });
-        // Every wait is watched by `WatchedStream`, so hyper's own time for a head is off.
+        // Every wait is watched by `WatchedStream`, so hyper's own time for a head is off. Headers are counted by `framing`:
+        // with `max_headers`, hyper fills two arrays of that length for each request.
         let serving = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(None)
-            .max_headers(HEADERS_MAX)
             .max_header_size(HEAD_BYTES_MAX)
             .max_buf_size(BUFFER_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades();
         let mut serving = std::pin::pin!(serving);
-        let ended = tokio::select! {
-            ended = serving.as_mut() => ended,
-            () = self.closing.cancelled() => {
+        let ended = match until_closing(serving.as_mut(), &self.closing).await {
+            Some(ended) => ended,
+            None => {
                 serving.as_mut().graceful_shutdown();
                 // hyper lets go of idle connections, but not of those that have never been used.
                 tokio::select! {
@@ -299,6 +306,26 @@ impl HttpConn {
     }
 }
 
+/// Drives an HTTP/1.1 connection to its end; `None` when the order to close comes first.
+async fn until_closing<F: Future>(
+    mut serving: Pin<&mut F>,
+    closing: &CancellationToken,
+) -> Option<F::Output> {
+    let mut cancelled = std::pin::pin!(closing.cancelled());
+    let mut waker = None;
+    poll_fn(|cx| {
+        // The connection has a task of its own, whose waker never changes: it is registered once.
+        let is_registered = waker.is_some();
+        let waker = waker.get_or_insert_with(|| self_wake::skippable(cx.waker()));
+        match serving.as_mut().poll(&mut Context::from_waker(waker)) {
+            Poll::Ready(ended) => Poll::Ready(Some(ended)),
+            Poll::Pending if is_registered && !closing.is_cancelled() => Poll::Pending,
+            Poll::Pending => cancelled.as_mut().poll(cx).map(|()| None),
+        }
+    })
+    .await
+}
+
 fn http2_settings(streams: Streams) -> http2::Builder<Streams> {
     let mut builder = http2::Builder::new(streams);
     builder
@@ -332,7 +359,6 @@ async fn answer(
 /// Tells who came to the wrong port where the right one is.
 #[expect(clippy::needless_pass_by_value, reason = "its body is dropped unread")]
 fn elsewhere(guard: &ConnGuard, http: u16, request: Request<Incoming>) -> Response<OutBody> {
-    guard.begin();
     let text = format!("only gRPC is served at this port (grpc_listen): HTTP is served at port {http}");
     let rejection = Rejection::new(StatusCode::NOT_FOUND, "NOT_FOUND", text);
     let response = rejection.into_last_response(request_id(request.headers()));

@@ -1,16 +1,22 @@
 //! Rejects requests whose framing or host is ambiguous. Pure.
 
 use http::{Version, header, request::Parts, uri::Authority};
-use lineside_gateway_core::errors::Rejection;
+use lineside_gateway_core::{errors::Rejection, headers::OptionalHeaders as _};
 
-use super::ConnGuard;
+use super::{ConnGuard, words::head_too_large};
+
+/// Most headers of an HTTP/1.1 request: twice what browsers send. hyper's parser stops at 100.
+const HEADERS_MAX: usize = 64;
 
 /// Checks what the parser lets through although it can be read in two ways, by us and by a proxy before us.
 ///
 /// # Errors
 /// The connection must close: nobody knows where the next request begins.
 pub(crate) fn check(head: &Parts, guard: &ConnGuard) -> Result<(), Rejection> {
-    if head.headers.contains_key(header::TRANSFER_ENCODING) {
+    if head.version < Version::HTTP_2 && head.headers.len() > HEADERS_MAX {
+        return Err(head_too_large());
+    }
+    if head.headers.has(&header::TRANSFER_ENCODING) {
         check_transfer_encoding(head, guard)?;
     }
     let mut hosts = head.headers.get_all(header::HOST).iter();

@@ -11,10 +11,7 @@ pub(super) fn own_words(written: &[u8]) -> Option<Bytes> {
         return None;
     }
     let (status, text) = match status.get(..2)? {
-        b"31" => (
-            StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
-            "the request headers are too large: at most 64 headers and 32 KiB are allowed",
-        ),
+        b"31" => return Some(plain_response(&head_too_large())),
         b"14" => (StatusCode::URI_TOO_LONG, "the path of the request is too long"),
         b"00" => (
             StatusCode::BAD_REQUEST,
@@ -23,6 +20,11 @@ pub(super) fn own_words(written: &[u8]) -> Option<Bytes> {
         _ => return None,
     };
     Some(plain_response(&Rejection::new(status, "INVALID_REQUEST", text)))
+}
+
+pub(super) fn head_too_large() -> Rejection {
+    let text = "the request headers are too large: at most 64 headers and 32 KiB are allowed";
+    Rejection::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "INVALID_REQUEST", text)
 }
 
 /// A whole response that closes its connection, for when there is no HTTP machinery to write it.

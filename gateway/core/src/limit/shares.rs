@@ -108,6 +108,15 @@ impl Shares {
         self.taken.fetch_sub(1, Ordering::Relaxed);
     }
 
+    /// Whether anybody would get a place now.
+    pub(crate) fn is_free_for_all(&self) -> bool {
+        self.taken.load(Ordering::Relaxed) < self.free_for_all()
+    }
+
+    fn free_for_all(&self) -> usize {
+        (self.max * FREE_FOR_ALL).div_ceil(4)
+    }
+
     /// Whether there would be a place, which may be gone in a moment.
     pub(crate) fn has_room(&self, client: Client) -> Result<(), Overload> {
         let taken = self.taken.load(Ordering::Relaxed);
@@ -123,14 +132,16 @@ impl Shares {
 
     /// Whether a client that has so many, and its account so many, must leave the rest to others, while so many are taken.
     fn has_share(&self, taken: usize, own: usize, account: &Account, together: usize) -> bool {
+        if taken < self.free_for_all() {
+            return false;
+        }
         let active = self.active.load(Ordering::Relaxed);
         let shares = account.active.load(Ordering::Relaxed).clamp(1, SHARES);
         let others = active.saturating_sub(shares);
         // Who is alone is not: somebody else is about to come. Two names of one address are not to wait for that, though.
         let least = if others == 0 { self.max - self.max / 8 } else { 0 };
         let of_account = (self.max * shares).div_ceil(shares + others.max(1)).max(least);
-        (self.max * FREE_FOR_ALL).div_ceil(4) <= taken
-            && (self.max.div_ceil(active.max(2)) <= own || of_account <= together)
+        self.max.div_ceil(active.max(2)) <= own || of_account <= together
     }
 }
 

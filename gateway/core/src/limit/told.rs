@@ -150,6 +150,11 @@ impl Allowances {
         charged.map(drop)
     }
 
+    /// Whether no limit was charged.
+    pub const fn is_empty(&self) -> bool {
+        self.0[0].is_none()
+    }
+
     /// Writes the headers: two lists of draft-ietf-httpapi-ratelimit-headers-10, with an item for each limit; with `x`
     /// also the older three, of the limit of which the smallest share is left.
     pub fn write(&self, headers: &mut HeaderMap, x: bool) {

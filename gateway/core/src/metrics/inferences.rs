@@ -4,7 +4,7 @@
 //! What the models have done for all gateways together is in their statistics.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     fmt,
     sync::{
         Arc, Mutex, PoisonError, RwLock,
@@ -210,10 +210,10 @@ impl Results {
     }
 }
 
-/// The counters of every model.
+/// The counters of every model. Among a few names, a search is cheaper than a hash.
 #[derive(Debug, Default)]
 pub(super) struct Inferences {
-    known: RwLock<HashMap<ModelName, Arc<OneModel>>>,
+    known: RwLock<BTreeMap<ModelName, Arc<OneModel>>>,
     unknown: OneModel,
 }
 

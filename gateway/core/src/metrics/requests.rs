@@ -1,7 +1,7 @@
 //! Requests by model, route and result, as their clients saw them: also those that never reached a node.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     fmt,
     sync::{
         PoisonError, RwLock,
@@ -31,9 +31,9 @@ pub struct RequestCounts {
     pub last_status: u16,
 }
 
-/// The counters of every model that the cluster has or had.
+/// The counters of every model that the cluster has or had. Among a few names, a search is cheaper than a hash.
 #[derive(Debug, Default)]
-pub(super) struct ModelRequests(RwLock<HashMap<String, Vec<RouteCounters>>>);
+pub(super) struct ModelRequests(RwLock<BTreeMap<String, Vec<RouteCounters>>>);
 
 #[derive(Debug, Default)]
 struct RouteCounters {

@@ -4,7 +4,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use lineside_gateway_upstream::HOPS;
 use lineside_wire::{Fault, Parameter, Parameters};
 
-use crate::errors::invalid;
+use crate::{errors::invalid, headers::OptionalHeaders as _};
 
 const LOCAL_ONLY: HeaderName = HeaderName::from_static("x-lineside-local-only");
 
@@ -25,6 +25,9 @@ pub struct Egress {
 impl Egress {
     /// Reads the headers. A value that cannot be read forbids leaving.
     pub fn of(headers: &HeaderMap) -> Self {
+        if !headers.has(&LOCAL_ONLY) && !headers.has(&HOPS) {
+            return Self::default();
+        }
         let allows = |value: &HeaderValue| matches!(value.as_bytes(), b"0" | b"false");
         let hops =
             |value: &HeaderValue| value.to_str().ok().and_then(|hops| hops.parse().ok()).unwrap_or(HOPS_MAX);
