@@ -2,7 +2,9 @@
 
 use std::{fmt, str::FromStr};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::from_text::from_text;
 
 /// A text that is not the identifier it should be.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,29 +24,30 @@ impl InvalidId {
 fn digits_of(bytes: &[u8; 16]) -> [u8; 32] {
     let mut digits = [0; 32];
     for (pair, byte) in digits.chunks_exact_mut(2).zip(bytes) {
-        let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
-        (pair[0], pair[1]) = (digit(byte >> 4), digit(byte & 15));
+        (pair[0], pair[1]) = (byte >> 4, byte & 15);
+    }
+    // Arithmetic, not a table, so that all digits are made at once with SIMD.
+    for digit in &mut digits {
+        *digit += if *digit < 10 { b'0' } else { b'a' - 10 };
     }
     digits
 }
 
-fn text_of(digits: &[u8; 32]) -> &str {
+fn text_of(digits: &[u8]) -> &str {
     std::str::from_utf8(digits).expect("digits are ASCII")
 }
 
 /// The bytes that 32 lower-case digits stand for.
 fn bytes_of(text: &str) -> Option<[u8; 16]> {
-    let digits: &[u8; 32] = text.as_bytes().try_into().ok()?;
-    let nibble = |digit: u8| match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        _ => None,
-    };
-    let mut bytes = [0; 16];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = nibble(pair[0])? << 4 | nibble(pair[1])?;
+    let mut nibbles: [u8; 32] = text.as_bytes().try_into().ok()?;
+    // Without an early return, so that all digits are read at once with SIMD.
+    let mut is_valid = true;
+    for nibble in &mut nibbles {
+        let (decimal, letter) = (nibble.wrapping_sub(b'0'), nibble.wrapping_sub(b'a'));
+        is_valid &= (decimal < 10) | (letter < 6);
+        *nibble = if decimal < 10 { decimal } else { letter.wrapping_add(10) };
     }
-    Some(bytes)
+    is_valid.then(|| std::array::from_fn(|at| nibbles[2 * at] << 4 | nibbles[2 * at + 1]))
 }
 
 /// 128 random bits as 32 lower-case hexadecimal digits; the same text everywhere a person or a peer sees it.
@@ -102,8 +105,7 @@ macro_rules! id128 {
 
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-                let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
-                text.parse().map_err(D::Error::custom)
+                from_text(deserializer)
             }
         }
     };
@@ -223,8 +225,7 @@ impl FromStr for ModelName {
 
 impl<'de> Deserialize<'de> for ModelName {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
-        text.parse().map_err(D::Error::custom)
+        from_text(deserializer)
     }
 }
 
@@ -258,14 +259,21 @@ impl FromStr for ModelVersion {
 
 impl Serialize for ModelVersion {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
+        // In every response: `collect_str` would allocate, and go through the formatter.
+        let mut digits = [0; u64::MAX.ilog10() as usize + 1];
+        let length = self.0.checked_ilog10().unwrap_or(0) as usize + 1;
+        let mut rest = self.0;
+        for digit in digits[..length].iter_mut().rev() {
+            *digit = b'0' + (rest % 10) as u8;
+            rest /= 10;
+        }
+        serializer.serialize_str(text_of(&digits[..length]))
     }
 }
 
 impl<'de> Deserialize<'de> for ModelVersion {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
-        text.parse().map_err(D::Error::custom)
+        from_text(deserializer)
     }
 }
 
@@ -299,5 +307,22 @@ mod tests {
             assert!(wrong.parse::<ModelVersion>().is_err(), "{wrong:?} was taken for a version");
         }
         assert_eq!("0".parse(), Ok(ModelVersion(0)));
+    }
+
+    #[test]
+    fn versions_are_written_as_the_formatter_writes_them() {
+        for number in [0, 1, 9, 10, 99, 100, 20_260_101, u64::MAX] {
+            assert_eq!(serde_json::to_value(ModelVersion(number)).unwrap(), number.to_string());
+        }
+    }
+
+    #[test]
+    fn ids_hold_lower_case_hexadecimal_digits_only() {
+        for digit in (0..128_u8).map(char::from) {
+            let text = format!("{digit}{:030}{digit}", 7);
+            let expected = u128::from_str_radix(&text, 16).ok().filter(|_| !digit.is_ascii_uppercase());
+            assert_eq!(bytes_of(&text), expected.map(u128::to_be_bytes), "{text:?}");
+            assert!(bytes_of(&text).is_none_or(|bytes| text_of(&digits_of(&bytes)) == text));
+        }
     }
 }

@@ -18,6 +18,7 @@ mod copies;
 mod desired;
 mod fault;
 mod frame;
+mod from_text;
 pub mod gateway_method;
 mod ids;
 mod jobs;
@@ -74,7 +75,7 @@ pub use service::{
     VersionPolicy,
 };
 pub use settings::*;
-pub use split::{TENSORS_MAX, Tensor, join_tensors, split_pieces, split_tensors};
+pub use split::{TENSORS_MAX, Tensor, into_payload, join_tensors, split_pieces, split_tensors};
 pub use standing::{InvalidStanding, Standing};
 pub use strict::{DEPTH_MAX, InvalidDocument, MAP_ENTRIES_MAX};
 pub use tensor::{Datatype, InvalidTensor, RANK_MAX, Shape, bytes_elements, bytes_tensor};

@@ -3,7 +3,7 @@
 //! The member `jsonrpc` is left out, because the frame's head carries the version; everything else has the names
 //! and the meaning that JSON-RPC gives it.
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -148,11 +148,9 @@ impl<'a> Message<'a> {
                 return Err(InvalidMessage::BatchLength(0));
             }
             let call = |entry: &&'a [u8]| {
-                let kind = if strict::members(entry)?.iter().any(|(name, _)| *name == "id") {
-                    FrameKind::Request
-                } else {
-                    FrameKind::Notification
-                };
+                let mut has_id = false;
+                strict::members(entry, |name, _| has_id |= name == b"id")?;
+                let kind = if has_id { FrameKind::Request } else { FrameKind::Notification };
                 Members::read(kind, entry)?.message(kind)
             };
             return entries.iter().map(call).collect::<Result<_, _>>().map(Self::Batch);
@@ -185,18 +183,6 @@ fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> {
     T::deserialize(&mut decoder).map_err(|error| error.to_string())
 }
 
-/// The members that a message of this kind may have.
-const fn members_of(kind: FrameKind) -> &'static [&'static str] {
-    match kind {
-        FrameKind::Request => &["id", "method", "context", "params"],
-        FrameKind::Notification => &["method", "params"],
-        FrameKind::Response => &["id", "result", "report"],
-        FrameKind::Error => &["id", "error", "report"],
-        FrameKind::Item => &["id", "number", "item"],
-        FrameKind::Batch => &[],
-    }
-}
-
 /// The members of a message, each at most once, none that its kind does not have.
 #[derive(Default)]
 struct Members<'a> {
@@ -214,25 +200,35 @@ struct Members<'a> {
 impl<'a> Members<'a> {
     fn read(kind: FrameKind, document: &'a [u8]) -> Result<Self, InvalidMessage> {
         let mut members = Self::default();
-        for (name, value) in strict::members(document)? {
-            if !members_of(kind).contains(&name) {
-                return Err(InvalidMessage::UnknownMember(name.chars().take(64).collect()));
+        let mut unknown = None;
+        strict::members(document, |name, value| match members.place(kind, name) {
+            Some(place) => *place = Some(value),
+            None => unknown = unknown.or(Some(name)),
+        })?;
+        match unknown {
+            None => Ok(members),
+            Some(name) => {
+                Err(InvalidMessage::UnknownMember(String::from_utf8_lossy(name).chars().take(64).collect()))
             }
-            let place = match name {
-                "id" => &mut members.id,
-                "method" => &mut members.method,
-                "context" => &mut members.context,
-                "params" => &mut members.params,
-                "result" => &mut members.result,
-                "report" => &mut members.report,
-                "error" => &mut members.error,
-                "number" => &mut members.number,
-                "item" => &mut members.item,
-                _ => unreachable!("every member of a kind has its place"),
-            };
-            *place = Some(value);
         }
-        Ok(members)
+    }
+
+    /// Where a member goes; `None` if a message of this kind has no such member.
+    #[inline]
+    fn place(&mut self, kind: FrameKind, name: &[u8]) -> Option<&mut Option<&'a [u8]>> {
+        use FrameKind::{Error, Item, Notification, Request, Response};
+        Some(match (name, kind) {
+            (b"id", Request | Response | Error | Item) => &mut self.id,
+            (b"method", Request | Notification) => &mut self.method,
+            (b"context", Request) => &mut self.context,
+            (b"params", Request | Notification) => &mut self.params,
+            (b"result", Response) => &mut self.result,
+            (b"report", Response | Error) => &mut self.report,
+            (b"error", Error) => &mut self.error,
+            (b"number", Item) => &mut self.number,
+            (b"item", Item) => &mut self.item,
+            _ => return None,
+        })
     }
 
     fn message(&self, kind: FrameKind) -> Result<Message<'a>, InvalidMessage> {
@@ -308,11 +304,12 @@ impl EncodedFrame {
         params: &P,
         payload: PayloadBuilder,
     ) -> Self {
-        let members = 3 + u32::from(!context.is_default());
+        let has_context = !context.is_default();
+        let members = 3 + u8::from(has_context);
         Self::build(FrameKind::Request, payload, members, |document| {
             document.member("id", &id);
             document.member("method", method);
-            if !context.is_default() {
+            if has_context {
                 document.member("context", context);
             }
             document.member("params", params);
@@ -334,7 +331,7 @@ impl EncodedFrame {
         report: Option<&RunReport>,
         payload: PayloadBuilder,
     ) -> Self {
-        let members = 2 + u32::from(report.is_some());
+        let members = 2 + u8::from(report.is_some());
         Self::build(FrameKind::Response, payload, members, |document| {
             document.member("id", &id);
             document.member("result", result);
@@ -346,7 +343,7 @@ impl EncodedFrame {
 
     /// A typed error. `id` is `None` when the request's could not be read.
     pub fn error(id: Option<RequestId>, fault: &Fault, report: Option<&RunReport>) -> Self {
-        let members = 2 + u32::from(report.is_some());
+        let members = 2 + u8::from(report.is_some());
         let error = ErrorObject {
             code: fault.code.number(),
             message: shortened(&fault.message).to_owned(),
@@ -379,8 +376,7 @@ impl EncodedFrame {
     pub fn batch(calls: &[Self]) -> Self {
         let count = u32::try_from(calls.len()).unwrap_or(u32::MAX);
         let mut document = Document::new();
-        rmp::encode::write_array_len(&mut (&mut document.0).writer(), count)
-            .expect("writing to memory does not fail");
+        rmp::encode::write_array_len(&mut document.0, count).expect("writing to memory does not fail");
         for call in calls {
             document.0.extend_from_slice(&call.start[FRAME_HEAD_BYTES..]);
         }
@@ -402,33 +398,42 @@ impl EncodedFrame {
     fn build(
         kind: FrameKind,
         payload: PayloadBuilder,
-        members: u32,
+        members: u8,
         fill: impl FnOnce(&mut Document),
     ) -> Self {
         let mut document = Document::new();
-        rmp::encode::write_map_len(&mut (&mut document.0).writer(), members)
-            .expect("writing to memory does not fail");
+        document.0.push(FIXMAP | members);
         fill(&mut document);
         document.finish(kind, payload)
     }
 }
 
 /// A document under construction, with room for the head before it.
-struct Document(BytesMut);
+///
+/// A `Vec`, whose writes are inlined: most are of a single byte.
+struct Document(Vec<u8>);
 
 /// Room for the document of a small call, so that it is written without growing.
 const DOCUMENT_BYTES_USUAL: usize = 512;
 
+/// MessagePack's markers of a map of up to 15 entries and of a text of up to 31 bytes, without the length.
+const FIXMAP: u8 = 0x80;
+const FIXSTR: u8 = 0xa0;
+
 impl Document {
+    #[inline]
     fn new() -> Self {
-        let mut bytes = BytesMut::with_capacity(DOCUMENT_BYTES_USUAL);
-        bytes.resize(FRAME_HEAD_BYTES, 0);
+        let mut bytes = Vec::with_capacity(DOCUMENT_BYTES_USUAL);
+        bytes.extend_from_slice(&[0; FRAME_HEAD_BYTES]);
         Self(bytes)
     }
 
-    fn member<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) {
-        rmp::encode::write_str(&mut (&mut self.0).writer(), name).expect("writing to memory does not fail");
-        let mut serializer = rmp_serde::Serializer::new((&mut self.0).writer()).with_struct_map();
+    #[inline]
+    fn member<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) {
+        debug_assert!(name.len() < 32);
+        self.0.push(FIXSTR | name.len() as u8);
+        self.0.extend_from_slice(name.as_bytes());
+        let mut serializer = rmp_serde::Serializer::new(&mut self.0).with_struct_map();
         value.serialize(&mut serializer).expect("our own types are serializable");
     }
 
@@ -441,7 +446,7 @@ impl Document {
             payload_length: length(payload.length()),
         };
         self.0[..FRAME_HEAD_BYTES].copy_from_slice(&head.encode());
-        EncodedFrame { start: self.0.freeze(), payload: payload.into_chunks() }
+        EncodedFrame { start: self.0.into(), payload: payload.into_chunks() }
     }
 }
 

@@ -164,6 +164,23 @@ pub fn join_tensors(tensors: &[Tensor]) -> (Vec<TensorHeader>, PayloadBuilder) {
     (headers.collect(), payload)
 }
 
+/// Like [`join_tensors`], without cloning names and shapes.
+#[must_use]
+pub fn into_payload(tensors: Vec<Tensor>) -> (Vec<TensorHeader>, PayloadBuilder) {
+    let mut payload = PayloadBuilder::new();
+    let mut headers = Vec::with_capacity(tensors.len());
+    for Tensor { name, datatype, shape, bytes } in tensors {
+        headers.push(TensorHeader {
+            name,
+            datatype,
+            shape: shape.into_dims(),
+            byte_length: bytes.len() as u64,
+        });
+        payload.push(bytes);
+    }
+    (headers, payload)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

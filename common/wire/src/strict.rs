@@ -4,8 +4,6 @@
 //! maps with distinct text keys, nested at most [`DEPTH_MAX`] deep, and nothing behind the document. After it, a
 //! typed decoder meets no surprise: no deep recursion, no length that the bytes do not back, no key twice.
 
-use rmp::Marker;
-
 /// Deepest nesting of a document. Our own need 6; stack use stays in hundreds of bytes.
 pub const DEPTH_MAX: usize = 16;
 
@@ -82,17 +80,18 @@ pub(crate) fn check(bytes: &[u8]) -> Result<(), InvalidDocument> {
     walk.end()
 }
 
-/// The members of a map that is the whole of `bytes`, each value as its own bytes. All of it is checked.
-pub(crate) fn members(bytes: &[u8]) -> Result<Vec<(&str, &[u8])>, InvalidDocument> {
+/// Shows the members of a map that is the whole of `bytes` to `see`: each key, and the bytes of its value. All of it is
+/// checked, but what was shown counts only if the result is `Ok`.
+pub(crate) fn members<'a>(
+    bytes: &'a [u8],
+    see: impl FnMut(&'a [u8], &'a [u8]),
+) -> Result<(), InvalidDocument> {
     let mut walk = Walk::over(bytes);
     let ValueHead::Map(count) = walk.open()? else {
         return Err(InvalidDocument::Unexpected { expected: "a map", at: 0 });
     };
-    // No message has more than five members; a longer list is taken as it comes.
-    let mut members = Vec::with_capacity(count.min(COMPARED_MAX));
-    walk.map(count, 0, |key, value| members.push((key, value)))?;
-    walk.end()?;
-    Ok(members)
+    walk.map(count, 0, see)?;
+    walk.end()
 }
 
 /// The elements of an array that is the whole of `bytes`, each as its own bytes. All of it is checked.
@@ -106,9 +105,7 @@ pub(crate) fn elements(bytes: &[u8], count_max: usize) -> Result<Vec<&[u8]>, Inv
     }
     let mut elements = Vec::with_capacity(count);
     for _ in 0..count {
-        let start = walk.at;
-        walk.value(1)?;
-        elements.push(&bytes[start..walk.at]);
+        elements.push(walk.value(1)?);
     }
     walk.end()?;
     Ok(elements)
@@ -116,93 +113,110 @@ pub(crate) fn elements(bytes: &[u8], count_max: usize) -> Result<Vec<&[u8]>, Inv
 
 /// What a marker opens: the lengths behind it are read, the contents not yet.
 enum ValueHead {
-    Scalar,
+    /// A scalar or a byte string: so many bytes that may be anything.
+    Opaque(usize),
     Text(usize),
-    Blob(usize),
     Array(usize),
     Map(usize),
 }
 
+/// A position in a document. Only arrays and maps cost a function call: a call costs more than checking a short value.
 struct Walk<'a> {
-    bytes: &'a [u8],
-    at: usize,
+    length: usize,
+    rest: &'a [u8],
     /// The keys of the maps that are open, each with its place; those of the innermost map are last.
-    keys: Vec<(&'a str, usize)>,
+    keys: Vec<(&'a [u8], usize)>,
 }
 
 impl<'a> Walk<'a> {
     fn over(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0, keys: Vec::with_capacity(2 * COMPARED_MAX) }
+        Self { length: bytes.len(), rest: bytes, keys: Vec::with_capacity(2 * COMPARED_MAX) }
     }
 
+    const fn at(&self) -> usize {
+        self.length - self.rest.len()
+    }
+
+    #[inline(always)]
     fn take(&mut self, count: usize) -> Result<&'a [u8], InvalidDocument> {
-        let rest = &self.bytes[self.at..];
-        let taken = rest.get(..count).ok_or(InvalidDocument::Truncated { at: self.bytes.len() })?;
-        self.at += count;
+        let Some((taken, rest)) = self.rest.split_at_checked(count) else {
+            return Err(InvalidDocument::Truncated { at: self.length });
+        };
+        self.rest = rest;
         Ok(taken)
     }
 
     /// A big-endian length of `width` bytes.
+    #[inline(always)]
     fn length(&mut self, width: usize) -> Result<usize, InvalidDocument> {
         Ok(self.take(width)?.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)))
     }
 
+    /// Reads a marker, by the table of formats in MessagePack's specification.
+    #[inline(always)]
     fn open(&mut self) -> Result<ValueHead, InvalidDocument> {
-        let at = self.at;
         let marker = self.take(1)?[0];
-        Ok(match Marker::from_u8(marker) {
-            Marker::FixPos(_) | Marker::FixNeg(_) | Marker::Null | Marker::True | Marker::False => {
-                ValueHead::Scalar
+        Ok(match marker {
+            0xa0..=0xbf => ValueHead::Text(usize::from(marker & 0x1f)),
+            // Small integers, nil, false and true.
+            0x00..=0x7f | 0xe0..=0xff | 0xc0 | 0xc2 | 0xc3 => ValueHead::Opaque(0),
+            0x80..=0x8f => ValueHead::Map(usize::from(marker & 0x0f)),
+            0x90..=0x9f => ValueHead::Array(usize::from(marker & 0x0f)),
+            // Unsigned, signed and floating-point numbers.
+            0xcc | 0xd0 => ValueHead::Opaque(1),
+            0xcd | 0xd1 => ValueHead::Opaque(2),
+            0xce | 0xd2 | 0xca => ValueHead::Opaque(4),
+            0xcf | 0xd3 | 0xcb => ValueHead::Opaque(8),
+            // Byte strings.
+            0xc4 => ValueHead::Opaque(self.length(1)?),
+            0xc5 => ValueHead::Opaque(self.length(2)?),
+            0xc6 => ValueHead::Opaque(self.length(4)?),
+            0xd9 => ValueHead::Text(self.length(1)?),
+            0xda => ValueHead::Text(self.length(2)?),
+            0xdb => ValueHead::Text(self.length(4)?),
+            0xdc => ValueHead::Array(self.length(2)?),
+            0xdd => ValueHead::Array(self.length(4)?),
+            0xde => ValueHead::Map(self.length(2)?),
+            0xdf => ValueHead::Map(self.length(4)?),
+            0xc1 | 0xc7..=0xc9 | 0xd4..=0xd8 => {
+                return Err(InvalidDocument::ForbiddenMarker { marker, at: self.at() - 1 });
             }
-            Marker::U8 | Marker::I8 => self.take(1).map(|_| ValueHead::Scalar)?,
-            Marker::U16 | Marker::I16 => self.take(2).map(|_| ValueHead::Scalar)?,
-            Marker::U32 | Marker::I32 | Marker::F32 => self.take(4).map(|_| ValueHead::Scalar)?,
-            Marker::U64 | Marker::I64 | Marker::F64 => self.take(8).map(|_| ValueHead::Scalar)?,
-            Marker::FixStr(length) => ValueHead::Text(usize::from(length)),
-            Marker::Str8 => ValueHead::Text(self.length(1)?),
-            Marker::Str16 => ValueHead::Text(self.length(2)?),
-            Marker::Str32 => ValueHead::Text(self.length(4)?),
-            Marker::Bin8 => ValueHead::Blob(self.length(1)?),
-            Marker::Bin16 => ValueHead::Blob(self.length(2)?),
-            Marker::Bin32 => ValueHead::Blob(self.length(4)?),
-            Marker::FixArray(count) => ValueHead::Array(usize::from(count)),
-            Marker::Array16 => ValueHead::Array(self.length(2)?),
-            Marker::Array32 => ValueHead::Array(self.length(4)?),
-            Marker::FixMap(count) => ValueHead::Map(usize::from(count)),
-            Marker::Map16 => ValueHead::Map(self.length(2)?),
-            Marker::Map32 => ValueHead::Map(self.length(4)?),
-            _ => return Err(InvalidDocument::ForbiddenMarker { marker, at }),
         })
     }
 
-    fn text(&mut self, length: usize) -> Result<&'a str, InvalidDocument> {
-        let at = self.at;
-        std::str::from_utf8(self.take(length)?).map_err(|_| InvalidDocument::NotUtf8 { at })
+    /// The bytes of a text. Nearly all are short and ASCII, which is seen sooner than UTF-8 is checked.
+    #[inline(always)]
+    fn text(&mut self, length: usize) -> Result<&'a [u8], InvalidDocument> {
+        let is_ascii = length <= ascii_prefix(self.rest);
+        let bytes = self.take(length)?;
+        if !is_ascii && std::str::from_utf8(bytes).is_err() {
+            return Err(InvalidDocument::NotUtf8 { at: self.at() - length });
+        }
+        Ok(bytes)
     }
 
-    /// Passes over a text. Nearly all are short and plain, which is seen sooner than UTF-8 is checked.
-    fn skip_text(&mut self, length: usize) -> Result<(), InvalidDocument> {
-        let at = self.at;
-        let bytes = self.take(length)?;
-        if !bytes.is_ascii() && std::str::from_utf8(bytes).is_err() {
-            return Err(InvalidDocument::NotUtf8 { at });
+    /// Walks over one value that stands `depth` levels deep, and gives its bytes.
+    #[inline(always)]
+    fn value(&mut self, depth: usize) -> Result<&'a [u8], InvalidDocument> {
+        let start = self.rest;
+        match self.open()? {
+            ValueHead::Opaque(length) => _ = self.take(length)?,
+            ValueHead::Text(length) => _ = self.text(length)?,
+            ValueHead::Array(_) | ValueHead::Map(_) if depth >= DEPTH_MAX => {
+                return Err(InvalidDocument::TooDeep { at: self.length - start.len() });
+            }
+            ValueHead::Array(count) => self.array(count, depth)?,
+            ValueHead::Map(count) => self.map(count, depth, ignore)?,
+        }
+        Ok(&start[..start.len() - self.rest.len()])
+    }
+
+    /// Walks over the elements of an array, which stands `depth` levels deep.
+    fn array(&mut self, count: usize, depth: usize) -> Result<(), InvalidDocument> {
+        for _ in 0..count {
+            self.value(depth + 1)?;
         }
         Ok(())
-    }
-
-    /// Walks over one value that stands `depth` levels deep.
-    fn value(&mut self, depth: usize) -> Result<(), InvalidDocument> {
-        let at = self.at;
-        match self.open()? {
-            ValueHead::Scalar => Ok(()),
-            ValueHead::Text(length) => self.skip_text(length),
-            ValueHead::Blob(length) => self.take(length).map(drop),
-            ValueHead::Array(_) | ValueHead::Map(_) if depth >= DEPTH_MAX => {
-                Err(InvalidDocument::TooDeep { at })
-            }
-            ValueHead::Array(count) => (0..count).try_for_each(|_| self.value(depth + 1)),
-            ValueHead::Map(count) => self.map(count, depth, |_, _| ()),
-        }
     }
 
     /// Walks over the entries of a map, which stands `depth` levels deep, and shows each to `see`.
@@ -210,39 +224,55 @@ impl<'a> Walk<'a> {
         &mut self,
         count: usize,
         depth: usize,
-        mut see: impl FnMut(&'a str, &'a [u8]),
+        mut see: impl FnMut(&'a [u8], &'a [u8]),
     ) -> Result<(), InvalidDocument> {
         if count > MAP_ENTRIES_MAX {
-            return Err(InvalidDocument::TooManyEntries { at: self.at });
+            return Err(InvalidDocument::TooManyEntries { at: self.at() });
         }
         let outer = self.keys.len();
+        let (mut seen, mut seen_twice) = (0, 0);
         for _ in 0..count {
-            let at = self.at;
-            let key = self.key()?;
+            let at = self.at();
+            let ValueHead::Text(length) = self.open()? else {
+                return Err(InvalidDocument::KeyNotText { at });
+            };
+            let key = self.text(length)?;
             self.keys.push((key, at));
-            let start = self.at;
-            self.value(depth + 1)?;
-            see(key, &self.bytes[start..self.at]);
+            let bit = hash_bit(key);
+            seen_twice |= seen & bit;
+            seen |= bit;
+            see(key, self.value(depth + 1)?);
         }
-        let repeated = first_repeated(&mut self.keys[outer..]);
+        // Keys with different bits differ.
+        let repeated = if seen_twice == 0 { None } else { first_repeated(&mut self.keys[outer..]) };
         self.keys.truncate(outer);
         repeated.map_or(Ok(()), |at| Err(InvalidDocument::DuplicateKey { at }))
     }
 
-    fn key(&mut self) -> Result<&'a str, InvalidDocument> {
-        let at = self.at;
-        match self.open()? {
-            ValueHead::Text(length) => self.text(length),
-            _ => Err(InvalidDocument::KeyNotText { at }),
-        }
-    }
-
-    fn end(&self) -> Result<(), InvalidDocument> {
-        match self.bytes.len() - self.at {
+    const fn end(&self) -> Result<(), InvalidDocument> {
+        match self.rest.len() {
             0 => Ok(()),
             count => Err(InvalidDocument::TrailingBytes { count }),
         }
     }
+}
+
+const fn ignore(_key: &[u8], _value: &[u8]) {}
+
+/// How many of the first 16 bytes are ASCII, counted from the start; 0 where there are fewer than 16.
+#[inline(always)]
+fn ascii_prefix(bytes: &[u8]) -> usize {
+    const HIGH_BITS: u128 = u128::from_le_bytes([0x80; 16]);
+    bytes
+        .first_chunk()
+        .map_or(0, |chunk| (u128::from_le_bytes(*chunk) & HIGH_BITS).trailing_zeros() as usize / 8)
+}
+
+/// One of 64 bits, the same for equal keys, and different for most fields of one struct.
+#[inline(always)]
+fn hash_bit(key: &[u8]) -> u64 {
+    let middle = key.get(key.len() / 2).map_or(0, |byte| usize::from(*byte));
+    1 << (middle.wrapping_add(key.len().wrapping_mul(2)) % 64)
 }
 
 /// Up to so many keys are compared each with each, which is cheaper than sorting them.
@@ -251,7 +281,7 @@ const COMPARED_MAX: usize = 8;
 /// Where the first key stands that occurred before.
 ///
 /// Sorted rather than compared each with each: a document of nested maps must not cost more than its bytes do.
-fn first_repeated(keys: &mut [(&str, usize)]) -> Option<usize> {
+fn first_repeated(keys: &mut [(&[u8], usize)]) -> Option<usize> {
     if keys.len() <= COMPARED_MAX {
         let repeats = |at: &usize| keys[..*at].iter().any(|(key, _)| *key == keys[*at].0);
         return (1..keys.len()).find(repeats).map(|at| keys[at].1);
@@ -295,7 +325,7 @@ mod tests {
         assert_eq!(check(b"\x81\x01\x02"), Err(InvalidDocument::KeyNotText { at: 1 }));
         assert_eq!(check(b"\xa1\xff"), Err(InvalidDocument::NotUtf8 { at: 1 }));
         assert_eq!(check(b""), Err(InvalidDocument::Truncated { at: 0 }));
-        assert!(matches!(members(b"\x90"), Err(InvalidDocument::Unexpected { .. })));
+        assert!(matches!(members(b"\x90", ignore), Err(InvalidDocument::Unexpected { .. })));
     }
 
     #[test]
@@ -328,13 +358,73 @@ mod tests {
     #[test]
     fn members_are_the_bytes_of_their_values() {
         let document = b"\x82\xa2id\x07\xa6method\xa5infer";
-        assert_eq!(members(document).unwrap(), [("id", &b"\x07"[..]), ("method", &b"\xa5infer"[..])]);
+        let mut seen = Vec::new();
+        members(document, |key, value| seen.push([key, value])).unwrap();
+        assert_eq!(seen, [[&b"id"[..], b"\x07"], [b"method", b"\xa5infer"]]);
+    }
+
+    #[test]
+    fn every_marker_has_the_length_that_rmp_reads() {
+        use rmp::Marker::{self, Ext8, Ext16, Ext32, FixExt1, FixExt2, FixExt4, FixExt8, FixExt16, Reserved};
+        use serde::{Deserialize as _, de::IgnoredAny};
+
+        for marker in 0..=u8::MAX {
+            // A length of two in each width, before distinct keys with nil as their values.
+            let width = match marker {
+                0xc4 | 0xd9 => 1,
+                0xc5 | 0xda | 0xdc | 0xde => 2,
+                0xc6 | 0xdb | 0xdd | 0xdf => 4,
+                _ => 0,
+            };
+            let mut bytes = [&[marker], &2_u32.to_be_bytes()[4 - width..]].concat();
+            let is_map = matches!(Marker::from_u8(marker), Marker::FixMap(_) | Marker::Map16 | Marker::Map32);
+            for key in b'a'..=b'z' {
+                bytes.extend(if is_map { [0xa1, key, 0xc0] } else { [key; 3] });
+            }
+            let forbidden = [Reserved, Ext8, Ext16, Ext32, FixExt1, FixExt2, FixExt4, FixExt8, FixExt16];
+            let expected = if forbidden.contains(&Marker::from_u8(marker)) {
+                InvalidDocument::ForbiddenMarker { marker, at: 0 }
+            } else {
+                let mut rest = &bytes[..];
+                IgnoredAny::deserialize(&mut rmp_serde::Deserializer::new(&mut rest)).unwrap();
+                InvalidDocument::TrailingBytes { count: rest.len() }
+            };
+            assert_eq!(check(&bytes), Err(expected), "{marker:#04x}");
+        }
+    }
+
+    #[test]
+    fn a_byte_that_is_not_utf8_is_found_wherever_it_stands() {
+        for (length, after) in (1..32).flat_map(|length| [(length, 0), (length, 20)]) {
+            let text = [vec![0xa0 | length as u8], vec![b'a'; length]].concat();
+            let after = [vec![0xc4, after], vec![0xff; usize::from(after)]].concat();
+            for container in [0x92, 0x81] {
+                let sound = [&[container], &text[..], &after[..]].concat();
+                assert_eq!(check(&sound), Ok(()));
+                for at in 2..2 + length {
+                    let mut broken = sound.clone();
+                    broken[at] = 0x80;
+                    assert_eq!(check(&broken), Err(InvalidDocument::NotUtf8 { at: 2 }));
+                }
+            }
+        }
     }
 
     proptest! {
         #[test]
+        fn a_map_is_rejected_exactly_if_a_key_repeats(keys in prop::collection::vec("[abé]{0,3}", 0..15)) {
+            let mut document = vec![0x80 | keys.len() as u8];
+            for key in &keys {
+                rmp::encode::write_str(&mut document, key).unwrap();
+                document.push(0xc0);
+            }
+            let distinct: std::collections::BTreeSet<_> = keys.iter().collect();
+            prop_assert_eq!(check(&document).is_ok(), distinct.len() == keys.len());
+        }
+
+        #[test]
         fn arbitrary_bytes_never_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            let _checked = (check(&bytes), members(&bytes), elements(&bytes, 8));
+            let _checked = (check(&bytes), members(&bytes, ignore), elements(&bytes, 8));
         }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::{fmt, str::FromStr};
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::from_text::from_text;
 
 /// Most dimensions of a tensor. ONNX models in the field stop at 6; the bound keeps shape checks constant.
 pub const RANK_MAX: usize = 8;
@@ -91,10 +93,23 @@ impl FromStr for Datatype {
     type Err = InvalidTensor;
 
     fn from_str(text: &str) -> Result<Self, InvalidTensor> {
-        Self::ALL
-            .into_iter()
-            .find(|datatype| datatype.as_str() == text)
-            .ok_or_else(|| InvalidTensor::UnknownDatatype(text.chars().take(32).collect()))
+        Ok(match text {
+            "BOOL" => Self::Bool,
+            "UINT8" => Self::Uint8,
+            "UINT16" => Self::Uint16,
+            "UINT32" => Self::Uint32,
+            "UINT64" => Self::Uint64,
+            "INT8" => Self::Int8,
+            "INT16" => Self::Int16,
+            "INT32" => Self::Int32,
+            "INT64" => Self::Int64,
+            "FP16" => Self::Fp16,
+            "BF16" => Self::Bf16,
+            "FP32" => Self::Fp32,
+            "FP64" => Self::Fp64,
+            "BYTES" => Self::Bytes,
+            _ => return Err(InvalidTensor::UnknownDatatype(text.chars().take(32).collect())),
+        })
     }
 }
 
@@ -106,8 +121,7 @@ impl Serialize for Datatype {
 
 impl<'de> Deserialize<'de> for Datatype {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let text = std::borrow::Cow::<'de, str>::deserialize(deserializer)?;
-        text.parse().map_err(D::Error::custom)
+        from_text(deserializer)
     }
 }
 
@@ -193,6 +207,10 @@ impl Shape {
     #[must_use]
     pub fn dims(&self) -> &[u64] {
         &self.dims
+    }
+
+    pub(crate) fn into_dims(self) -> Vec<u64> {
+        self.dims
     }
 
     /// How many elements the shape holds.

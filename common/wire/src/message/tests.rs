@@ -89,14 +89,19 @@ fn a_member_of_another_kind_is_unknown() {
 }
 
 #[test]
-fn every_member_of_a_kind_has_its_place() {
-    use FrameKind::{Batch, Error, Item, Notification, Request, Response};
-    for kind in [Request, Notification, Response, Error, Item, Batch] {
-        for name in members_of(kind) {
-            let mut document = vec![0x81, 0xa0 | name.len() as u8];
-            document.extend_from_slice(name.as_bytes());
-            document.push(0xc0);
-            assert!(Members::read(kind, &document).is_ok(), "{name}");
+fn each_kind_has_its_own_members_and_no_others() {
+    let all = ["id", "method", "context", "params", "result", "error", "report", "number", "item"];
+    for (kind, own) in [
+        (FrameKind::Request, &["id", "method", "context", "params"][..]),
+        (FrameKind::Notification, &["method", "params"]),
+        (FrameKind::Response, &["id", "result", "report"]),
+        (FrameKind::Error, &["id", "error", "report"]),
+        (FrameKind::Item, &["id", "number", "item"]),
+        (FrameKind::Batch, &[]),
+    ] {
+        for name in all {
+            let document = [&[FIXMAP | 1, FIXSTR | name.len() as u8], name.as_bytes(), &[0xc0]].concat();
+            assert_eq!(Members::read(kind, &document).is_ok(), own.contains(&name), "{name} of {kind:?}");
         }
     }
 }
