@@ -170,6 +170,36 @@ async fn tensors_that_lie_askew_are_copied_and_run_all_the_same() {
     assert!(session.run(&nothing, &wanted).unwrap().iter().all(|output| output.bytes.is_empty()));
 }
 
+#[test]
+fn outputs_stay_as_they_were_when_later_runs_reuse_the_input_buffers() {
+    let engine = OnnxRuntime::load(&library()).unwrap();
+    let opened = engine.open(&models().join("test/echo/1/model.onnx"), &Options::default()).unwrap();
+    let mut session = opened.sessions.into_iter().next().unwrap();
+    let wanted: Vec<usize> = (0..13).collect();
+    let mut runs = Vec::new();
+    // The same shape with other values, another shape, and both sides of the size up to which inputs are copied.
+    for (pairs, is_zero) in
+        [(1, false), (1, true), (3, false), (512, false), (512, true), (513, false), (1, false)]
+    {
+        let tensor = |(name, datatype, mut bytes): (String, Datatype, Vec<u8>)| {
+            if is_zero && datatype != Datatype::Bytes {
+                bytes.fill(0);
+            }
+            Tensor::new(name, datatype, vec![2 * pairs as u64], AlignedBuffer::copy_of(&bytes.repeat(pairs)))
+                .unwrap()
+        };
+        let inputs: Vec<_> = session_order(&session.signature().inputs).into_iter().map(tensor).collect();
+        runs.push((session.run(&inputs, &wanted).unwrap(), inputs));
+    }
+    for (outputs, inputs) in runs {
+        for input in inputs {
+            let output =
+                outputs.iter().find(|output| output.name == input.name.replacen("in_", "out_", 1)).unwrap();
+            assert_eq!((&output.shape, &output.bytes), (&input.shape, &input.bytes), "{}", input.name);
+        }
+    }
+}
+
 fn session_order(specs: &[TensorSpec]) -> Vec<(String, Datatype, Vec<u8>)> {
     let of = |spec: &TensorSpec| {
         let (_, datatype, bytes) =

@@ -20,7 +20,7 @@ use super::{RunError, strings::Strings};
 
 /// Up to this many bytes an output is copied: measured, that costs less than to share it (at 16 KiB it costs more), and it
 /// gives the engine's memory back at once, on the thread that took it, instead of whenever the answer has been sent.
-const COPIED_BYTES_MAX: usize = 4096;
+pub(super) const COPIED_BYTES_MAX: usize = 4096;
 
 /// Bytes of an output. Texts count as their lengths alone: what they are is known when they are read.
 pub(super) fn length(spec: &TensorSpec, value: &DynValue) -> u64 {

@@ -16,7 +16,9 @@ use tracing::warn;
 use super::{
     MESSAGE_CHARS_MAX, RunError, Session, Stopper,
     arena::{ArenaUse, Effect},
-    explain, inputs, outputs,
+    explain,
+    inputs::{self, InputBuffers},
+    outputs,
     pools::OwnPool,
 };
 
@@ -32,6 +34,7 @@ pub(super) struct OnnxSession {
     brake: Arc<SessionStopper>,
     arena: ArenaUse,
     grown_bytes: u64,
+    buffers: InputBuffers,
     /// Last, so that the pool counts until its threads have ended.
     _pool: Option<OwnPool>,
 }
@@ -52,6 +55,7 @@ impl OnnxSession {
             brake: Arc::new(brake),
             arena: ArenaUse::default(),
             grown_bytes: 0,
+            buffers: InputBuffers::default(),
             _pool: pool,
         })
     }
@@ -60,8 +64,8 @@ impl OnnxSession {
     ///
     /// Also those that nobody asked for: ONNX Runtime runs every operator whatever is asked, and options that choose
     /// outputs cannot be shared with the thread that stops the run.
-    fn outputs(&mut self, inputs: &[Tensor]) -> Result<Vec<DynValue>, RunError> {
-        let values = inputs.iter().map(inputs::value).collect::<Result<Vec<_>, RunError>>()?;
+    fn outputs(&mut self, inputs: &[Tensor]) -> Result<Vec<Option<DynValue>>, RunError> {
+        let values = self.buffers.values(inputs)?;
         let expected = &self.signature.inputs;
         let in_order = expected.len() == inputs.len()
             && expected.iter().zip(inputs).all(|(spec, input)| spec.name == input.name);
@@ -82,7 +86,7 @@ impl OnnxSession {
         let outputs = outputs.map_err(|error| {
             if self.brake.stopped.load(Ordering::Acquire) { RunError::Stopped } else { RunError::from(error) }
         })?;
-        Ok(outputs.into_iter().map(|(_, value)| value).collect())
+        Ok(outputs.into_iter().map(|(_, value)| Some(value)).collect())
     }
 }
 
@@ -105,7 +109,7 @@ impl Session for OnnxSession {
                 inputs.iter().map(|input| inputs::aligned(input).unwrap_or_else(|| input.clone())).collect()
             });
         let inputs = moved.as_deref().unwrap_or(inputs);
-        let mut values: Vec<Option<DynValue>> = self.outputs(inputs)?.into_iter().map(Some).collect();
+        let mut values = self.outputs(inputs)?;
         // Looked at before the first is read: what is too much is not held twice.
         let mut bytes = 0_u64;
         for index in wanted {
