@@ -256,7 +256,12 @@ impl<J> Batcher<J> {
         self.leave(number)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ready.is_empty() && self.sequences.values().all(VecDeque::is_empty)
+    }
+
     /// How many requests wait.
+    #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.ready.len() + self.sequences.values().map(VecDeque::len).sum::<usize>()
     }

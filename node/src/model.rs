@@ -16,7 +16,7 @@ use crate::{
     elastic::{Cores, Instances},
     opening::ReadyVersion,
     queue::Lane,
-    scheduler::Scheduler,
+    scheduler::{RequestSender, Scheduler},
     sequence::Sequences,
     statistics::Counters,
     worker::{Post, QueuedRequest, Worker},
@@ -40,7 +40,7 @@ pub(crate) struct Model {
     pub(crate) sessions: usize,
     /// Writes the texts of a language model.
     pub(crate) generator: Option<Generator>,
-    jobs: Sender<WaitingRequest<QueuedRequest>>,
+    jobs: RequestSender,
     ended: ThreadsEnded,
 }
 

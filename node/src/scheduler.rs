@@ -1,45 +1,64 @@
 //! The waiting requests of one version, and the sessions that take them up.
 //!
-//! The network's thread puts a request into a bounded channel and never waits. Of the idle sessions one leads: it fills
-//! the [`Batcher`] from the channel, waits where there is something to wait for, and when it has its batch it hands the
-//! lead to the next and runs. So there is no lock on the path of a call, and the order of requests is decided when a
-//! session is free, not when they come.
+//! The network's thread puts a request into a bounded channel, wakes one idle session and never waits. A session fills
+//! the [`Batcher`] from the channel and takes its batch, so the order of requests is decided when a session is free, not
+//! when they come. It wakes another session only if it leaves something behind: a lone call wakes one thread.
 //!
 //! ```text
-//!   push ──> channel ──┐ wakes                 ┌──> the leader runs, the next idle session leads
-//!                      ├──────> leader ── take ┤
-//!   ended ─> freed ────┘                       └──> waits: for more, for the end of a delay or of a sequence's run
+//!   push ──> channel ──┐ wakes one                  ┌──> runs, and wakes the next if more waits
+//!                      ├──────> idle session ─ take ┤
+//!   ended ─────────────┘                            └──> sleeps: until it is woken, or a delay ends
 //! ```
 //!
-//! A request is always in the channel or in the batcher: who looks for abandoned work finds it. The channel is emptied
-//! by who leads alone, so that no wake-up of a waiting leader is lost.
+//! A request is always in the channel or in the batcher: who looks for abandoned work finds it.
+
+mod idle;
+#[cfg(test)]
+mod tests;
 
 use std::{
-    sync::{Mutex, MutexGuard, PoisonError, TryLockError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError},
     time::Duration,
 };
 
-use crossbeam_channel::{Receiver, Select, Sender, TryRecvError, bounded};
+use crossbeam_channel::{Receiver, Sender, TryRecvError, TrySendError, bounded};
 use tokio::time::Instant;
 
+use self::idle::IdleSessions;
 use crate::{
     batcher::{BatchDecision, Batcher, RequestTraits, Rules, WaitingRequest},
     queue::Claim,
     worker::QueuedRequest,
 };
 
-#[cfg(test)]
-mod tests;
-
 /// The waiting requests of one version.
 pub(crate) struct Scheduler<J = QueuedRequest> {
     inbox: Receiver<WaitingRequest<J>>,
-    /// Held by the session that leads, also while it waits. Taken before the batcher.
-    lead: Mutex<()>,
     /// Never held while anything is waited for.
     batcher: Mutex<Batcher<J>>,
-    /// Wakes a leader that waits for the end of a sequence's run. One is enough: it looks at everything.
-    freed: (Sender<()>, Receiver<()>),
+    idle: Arc<IdleSessions>,
+}
+
+/// Where requests go into a [`Scheduler`], which closes when this is dropped.
+pub(crate) struct RequestSender<J = QueuedRequest> {
+    sender: Sender<WaitingRequest<J>>,
+    /// Behind the sender, and so dropped after it: the session that is woken finds the channel closed.
+    idle: WakeOnDrop,
+}
+
+struct WakeOnDrop(Arc<IdleSessions>);
+
+impl Drop for WakeOnDrop {
+    fn drop(&mut self) {
+        self.0.wake_one();
+    }
+}
+
+impl<J> RequestSender<J> {
+    /// Queues a request without waiting. It comes back when there is no room, or no session is left.
+    pub(crate) fn try_send(&self, waiting: WaitingRequest<J>) -> Result<(), TrySendError<WaitingRequest<J>>> {
+        self.sender.try_send(waiting).inspect(|()| self.idle.0.wake_one())
+    }
 }
 
 /// What a look at the waiting calls found.
@@ -52,41 +71,40 @@ pub(crate) struct SweepResult<J = QueuedRequest> {
     pub(crate) again: bool,
 }
 
-/// What the leader is to do.
+/// What an idle session is to do.
 enum Next<J> {
-    Run(Vec<WaitingRequest<J>>),
-    Wait(Wait),
+    /// Run these. `more` says that another session has something to do, too: to run, to time a delay, or to end.
+    Run { batch: Vec<WaitingRequest<J>>, more: bool },
+    /// Sleep until it is woken, at most for this long.
+    Wait(Option<Duration>),
     /// Nothing waits and nothing will come.
     End,
 }
 
-/// What the leader waits for.
-struct Wait {
-    at_most: Option<Duration>,
-    /// For requests: the scheduler is open.
-    open: bool,
-    /// For the end of a sequence's run, behind which requests wait.
-    freed: bool,
-}
-
 impl<J> Scheduler<J> {
     /// A scheduler with room for so many requests, and the end where they go in. It closes when that is dropped.
-    pub(crate) fn new(rules: Rules, room: usize) -> (Sender<WaitingRequest<J>>, Self) {
+    pub(crate) fn new(rules: Rules, room: usize) -> (RequestSender<J>, Self) {
         let (sender, inbox) = bounded(room);
-        let lead = Mutex::new(());
-        let batcher = Mutex::new(Batcher::new(rules));
-        let freed = bounded(1);
-        (sender, Self { inbox, lead, batcher, freed })
+        let idle = Arc::<IdleSessions>::default();
+        let sender = RequestSender { sender, idle: WakeOnDrop(Arc::clone(&idle)) };
+        (sender, Self { inbox, batcher: Mutex::new(Batcher::new(rules)), idle })
     }
 
     /// Waits for what an idle session is to run; `None` when the scheduler has closed and is empty.
     pub(crate) fn next(&self) -> Option<Vec<WaitingRequest<J>>> {
-        let _lead = lock(&self.lead);
         loop {
             match self.look() {
-                Next::Run(batch) => return Some(batch),
-                Next::Wait(wait) => self.wait(&wait),
-                Next::End => return None,
+                Next::Run { batch, more } => {
+                    if more {
+                        self.idle.wake_one();
+                    }
+                    return Some(batch);
+                }
+                Next::Wait(timeout) => self.idle.sleep(timeout),
+                Next::End => {
+                    self.idle.wake_one();
+                    return None;
+                }
             }
         }
     }
@@ -94,8 +112,7 @@ impl<J> Scheduler<J> {
     /// A request of this sequence has ended.
     pub(crate) fn ended(&self, sequence: &str) {
         lock(&self.batcher).ended(sequence);
-        // Full, a wake-up is on its way.
-        let _ = self.freed.0.try_send(());
+        self.idle.wake_one();
     }
 
     /// Joins at most so many rows from now on. True when that is less than before.
@@ -108,58 +125,54 @@ impl<J> Scheduler<J> {
 
     /// Takes out those that this says.
     fn take_out(&self, which: impl FnMut(&J, &RequestTraits) -> bool) -> SweepResult<J> {
-        let lead = self.lead.try_lock();
-        let mut batcher = match self.batcher.try_lock() {
-            Ok(batcher) => batcher,
-            Err(TryLockError::Poisoned(batcher)) => batcher.into_inner(),
-            Err(TryLockError::WouldBlock) => {
-                return SweepResult { removed: Vec::new(), next: None, again: true };
-            }
+        let Some(mut batcher) = self.try_fill() else {
+            return SweepResult { removed: Vec::new(), next: None, again: true };
         };
-        let leads = !matches!(lead, Err(TryLockError::WouldBlock));
-        if leads {
-            self.fill(&mut batcher);
-        }
         let removed = batcher.remove(which);
-        let next = batcher.next_deadline().map(Instant::from_std);
-        SweepResult { removed, next, again: !leads && !self.inbox.is_empty() }
+        SweepResult { removed, next: batcher.next_deadline().map(Instant::from_std), again: false }
     }
 
     /// Takes out the one that gives way to others, by its rank. `None` where there is none, and where a session takes
     /// something in or out just now: nothing is waited for.
     fn give_way(&self, rank: impl Fn(&J, &RequestTraits) -> Option<usize>) -> Option<WaitingRequest<J>> {
-        let lead = self.lead.try_lock();
+        self.try_fill()?.give_way(rank)
+    }
+
+    /// The batcher with all that has come; `None` while another thread has it.
+    fn try_fill(&self) -> Option<MutexGuard<'_, Batcher<J>>> {
         let mut batcher = match self.batcher.try_lock() {
             Ok(batcher) => batcher,
             Err(TryLockError::Poisoned(batcher)) => batcher.into_inner(),
             Err(TryLockError::WouldBlock) => return None,
         };
-        if !matches!(lead, Err(TryLockError::WouldBlock)) {
-            self.fill(&mut batcher);
-        }
-        batcher.give_way(rank)
+        self.fill(&mut batcher);
+        Some(batcher)
     }
 
     /// What there is to do now.
     fn look(&self) -> Next<J> {
         let mut batcher = lock(&self.batcher);
-        // An idle model's only call goes straight through.
-        match self.inbox.try_recv() {
-            Ok(waiting) if self.inbox.is_empty() && batcher.passes(&waiting.traits) => {
-                return Next::Run(vec![waiting]);
+        if let Ok(first) = self.inbox.try_recv() {
+            let second = self.inbox.try_recv();
+            // An idle model's only call goes straight through.
+            if matches!(second, Err(TryRecvError::Empty)) && batcher.passes(&first.traits) {
+                return Next::Run { batch: vec![first], more: false };
             }
-            Ok(waiting) => batcher.push(waiting),
-            Err(TryRecvError::Empty | TryRecvError::Disconnected) => {}
+            batcher.push(first);
+            if let Ok(second) = second {
+                batcher.push(second);
+            }
         }
         let open = self.fill(&mut batcher);
+        if batcher.is_empty() {
+            return if open { Next::Wait(None) } else { Next::End };
+        }
         let now = Instant::now().into_std();
-        let at_most = match batcher.take(now) {
-            BatchDecision::Run(batch) => return Next::Run(batch),
-            BatchDecision::Until(until) => Some(until.saturating_duration_since(now)),
-            BatchDecision::Nothing => None,
-        };
-        let freed = batcher.len() > 0;
-        if open || freed { Next::Wait(Wait { at_most, open, freed }) } else { Next::End }
+        match batcher.take(now) {
+            BatchDecision::Run(batch) => Next::Run { batch, more: !open || !batcher.is_empty() },
+            BatchDecision::Until(until) => Next::Wait(Some(until.saturating_duration_since(now))),
+            BatchDecision::Nothing => Next::Wait(None),
+        }
     }
 
     /// Puts in what has come; true while more can come.
@@ -173,22 +186,6 @@ impl<J> Scheduler<J> {
                     return false;
                 }
             }
-        }
-    }
-
-    /// Waits until there is something to look at, and leaves it where it is.
-    fn wait(&self, wait: &Wait) {
-        let mut select = Select::new();
-        if wait.open {
-            select.recv(&self.inbox);
-        }
-        let freed = wait.freed.then(|| select.recv(&self.freed.1));
-        let woken = match wait.at_most {
-            Some(time) => select.ready_timeout(time).ok(),
-            None => Some(select.ready()),
-        };
-        if woken.is_some() && woken == freed {
-            let _ = self.freed.1.try_recv();
         }
     }
 }

@@ -67,9 +67,9 @@ fn rules(max_size: u64, max_delay: Duration) -> Rules {
 fn an_idle_session_takes_a_lone_call_at_once_and_what_comes_meanwhile_together() {
     let (push, scheduler) = Scheduler::new(rules(8, Duration::ZERO), 64);
     let sessions = Sessions::at(scheduler, 1);
-    push.send(waiting(0, None)).unwrap();
+    push.try_send(waiting(0, None)).unwrap();
     let (go, first) = sessions.next();
-    (1..4).for_each(|job| push.send(waiting(job, None)).unwrap());
+    (1..4).for_each(|job| push.try_send(waiting(job, None)).unwrap());
     go.send(()).unwrap();
     let (go, second) = sessions.next();
     assert_eq!((first, second), (vec![0], vec![1, 2, 3]));
@@ -82,9 +82,9 @@ fn an_idle_session_takes_a_lone_call_at_once_and_what_comes_meanwhile_together()
 fn with_a_delay_one_session_waits_for_others_and_a_full_run_does_not() {
     let (push, scheduler) = Scheduler::new(rules(3, PATIENCE), 64);
     let sessions = Sessions::at(scheduler, 2);
-    (0..3).for_each(|job| push.send(waiting(job, None)).unwrap());
+    (0..3).for_each(|job| push.try_send(waiting(job, None)).unwrap());
     let (go, full) = sessions.next();
-    push.send(waiting(3, None)).unwrap();
+    push.try_send(waiting(3, None)).unwrap();
     assert_eq!(full, [0, 1, 2]);
     // The end of the line ends the waiting.
     drop(push);
@@ -99,7 +99,7 @@ fn a_delay_ends_by_itself() {
     let (push, scheduler) = Scheduler::new(rules(3, Duration::from_millis(5)), 64);
     let sessions = Sessions::at(scheduler, 2);
     let begun = Instant::now();
-    push.send(waiting(0, None)).unwrap();
+    push.try_send(waiting(0, None)).unwrap();
     let (go, alone) = sessions.next();
     assert_eq!(alone, [0]);
     assert!(Duration::from_millis(5) <= begun.elapsed());
@@ -112,7 +112,7 @@ fn a_delay_ends_by_itself() {
 fn the_end_of_a_sequences_run_wakes_a_session_that_is_idle() {
     let (push, scheduler) = Scheduler::new(rules(8, Duration::ZERO), 64);
     let sessions = Sessions::at(scheduler, 2);
-    (0..3).for_each(|job| push.send(waiting(job, Some("a"))).unwrap());
+    (0..3).for_each(|job| push.try_send(waiting(job, Some("a"))).unwrap());
     let (go, first) = sessions.next();
     assert_eq!(first, [0]);
     sessions.scheduler.ended("a");
@@ -136,7 +136,7 @@ fn a_session_that_waits_for_a_sequence_does_not_compute() {
 
     let (push, scheduler) = Scheduler::new(rules(8, Duration::ZERO), 64);
     let scheduler = Arc::new(scheduler);
-    (0..2).for_each(|job| push.send(waiting(job, Some("a"))).unwrap());
+    (0..2).for_each(|job| push.try_send(waiting(job, Some("a"))).unwrap());
     assert_eq!(scheduler.next().unwrap()[0].job, 0);
     let own = Arc::clone(&scheduler);
     let next = move || own.next().unwrap()[0].job;
@@ -152,16 +152,33 @@ fn a_session_that_waits_for_a_sequence_does_not_compute() {
 #[test]
 fn what_nobody_wants_is_taken_out_wherever_it_is() {
     let (push, scheduler) = Scheduler::new(rules(2, Duration::ZERO), 64);
-    (0..6).for_each(|job| push.send(waiting(job, None)).unwrap());
+    (0..6).for_each(|job| push.try_send(waiting(job, None)).unwrap());
     let jobs =
         |batch: Vec<WaitingRequest<u32>>| batch.into_iter().map(|waiting| waiting.job).collect::<Vec<_>>();
     let swept = scheduler.take_out(|job, _| job % 2 == 1);
     assert_eq!((jobs(swept.removed), swept.again, swept.next.is_some()), (vec![1, 3, 5], false, true));
     assert_eq!(jobs(scheduler.next().unwrap()), [0, 2]);
-    push.send(waiting(7, None)).unwrap();
-    let _lead = lock(&scheduler.lead);
-    let swept = scheduler.take_out(|_, _| true);
-    assert_eq!((jobs(swept.removed), swept.again), (vec![4], true), "the channel is the leader's");
+    push.try_send(waiting(7, None)).unwrap();
+    let held = lock(&scheduler.batcher);
+    assert!(scheduler.take_out(|_, _| true).again, "a session that takes its batch is not waited for");
+    drop(held);
+    assert_eq!(jobs(scheduler.take_out(|_, _| true).removed), [4, 7]);
+}
+
+#[test]
+fn no_call_waits_while_a_session_is_idle() {
+    let (push, scheduler) = Scheduler::new(rules(1, Duration::ZERO), 64);
+    let sessions = Sessions::at(scheduler, 3);
+    for round in 0..500 {
+        let count = round % 3 + 1;
+        (0..count).for_each(|job| push.try_send(waiting(job, None)).unwrap());
+        // A sweep moves calls out of the channel, and must not hide them from a session that is about to sleep.
+        assert!(sessions.scheduler.take_out(|_, _| false).removed.is_empty());
+        let running: Vec<_> = (0..count).map(|_| sessions.next()).collect();
+        running.into_iter().for_each(|(go, _)| go.send(()).unwrap());
+    }
+    drop(push);
+    sessions.end();
 }
 
 #[test]
@@ -188,7 +205,7 @@ fn every_request_is_taken_once_whoever_comes_and_looks() {
     let mut swept = Vec::new();
     for job in 0..JOBS {
         let sequence = (job % 5 == 0).then(|| (job % 3).to_string());
-        push.send(waiting(job, sequence.as_deref())).unwrap();
+        push.try_send(waiting(job, sequence.as_deref())).unwrap();
         if job % 7 == 0 {
             swept.extend(
                 scheduler.take_out(|job, _| job % 11 == 0).removed.into_iter().map(|waiting| waiting.job),
