@@ -276,7 +276,7 @@ impl NodeState {
     /// Answers a call at once where that is possible, else gives it a place and hands it to the model's sessions.
     pub(crate) fn infer_with(&self, model: &Model, mut params: InferParams, call: ModelCall) {
         let ModelCall { caller, context, payload, deadline, arrived, reply } = call;
-        let deadline = deadline.unwrap_or(arrived + CALL_TIME_MAX);
+        let deadline = deadline.unwrap_or_else(|| arrived + CALL_TIME_MAX);
         // Taken out first: it must not be part of the key of the response cache.
         let queued_until =
             queued_until(model, params.parameters.remove(InferParams::QUEUE_TIMEOUT).as_ref(), arrived);
@@ -294,7 +294,7 @@ impl NodeState {
             }
         };
         let traits = traits(model, &checked, terms);
-        let CheckedCall { request, step, cache_key, deadline } = *checked;
+        let CheckedCall { request, step, cache_key, deadline } = checked;
         let late = Instant::from_std(traits.deadline);
         let job = QueuedRequest { request, step, cache_key, arrived, deadline, reply, place };
         match model.push(WaitingRequest { job, traits }) {
@@ -426,7 +426,7 @@ pub(crate) fn draining() -> Fault {
 enum CallCheck {
     /// The cache has its answer.
     Known(Vec<Tensor>),
-    New(Box<CheckedCall>),
+    New(CheckedCall),
 }
 
 /// Looks whether a call fits its model, and whether its answer is known.
@@ -438,25 +438,30 @@ fn fit(
     deadline: Instant,
 ) -> Result<CallCheck, Fault> {
     let mut given = split_pieces(std::mem::take(&mut params.inputs), payload)?;
-    let now = Instant::now();
-    let step = model.sequences.as_ref().map(|sequences| sequences.step(context, &params, &mut given, now));
+    let step = model
+        .sequences
+        .as_ref()
+        .map(|sequences| sequences.step(context, &params, &mut given, Instant::now()));
     let step = step.transpose()?;
+    let mut miss = None;
     // What belongs to a sequence has another answer each time.
-    let cache = model.cache.as_ref().filter(|_| step.is_none());
-    let cache_key = cache.and_then(|cache| Some((cache.key(&params, &given)?, cache)));
-    let known = cache_key.as_ref().and_then(|(key, cache)| cache.get(key));
-    let looked = now.elapsed();
-    if let Some(outputs) = known {
-        model.counters.looked_up(true, looked);
-        return Ok(CallCheck::Known(outputs));
+    if let Some(cache) = model.cache.as_ref().filter(|_| step.is_none()) {
+        let begun = Instant::now();
+        if let Some(key) = cache.key(&params, &given) {
+            if let Some(outputs) = cache.get(&key) {
+                model.counters.looked_up(true, begun.elapsed());
+                return Ok(CallCheck::Known(outputs));
+            }
+            miss = Some((key, begun.elapsed()));
+        }
     }
     let request = model.tasks.fit(&model.id.name, &model.signature, &params, given)?;
-    let cache_key = cache_key.map(|(key, _)| key);
     // What does not fit was never accepted, and so not looked for.
-    if cache_key.is_some() {
-        model.counters.looked_up(false, looked);
+    if let Some((_, took)) = miss {
+        model.counters.looked_up(false, took);
     }
-    Ok(CallCheck::New(Box::new(CheckedCall { request, step, cache_key, deadline })))
+    let cache_key = miss.map(|(key, _)| key);
+    Ok(CallCheck::New(CheckedCall { request, step, cache_key, deadline }))
 }
 
 /// Until when a call may wait, where its model or its caller says so.

@@ -111,13 +111,19 @@ impl Counters {
     }
 
     fn request(&self, runs: &[Run], queue: Duration, whole: Duration) {
-        let sum = |part: fn(&Run) -> Duration| runs.iter().map(part).sum();
-        self.rows.fetch_add(runs.iter().map(|run| run.rows).sum(), Relaxed);
+        let add = |sum: Run, run: &Run| Run {
+            rows: sum.rows + run.rows,
+            input: sum.input + run.input,
+            infer: sum.infer + run.infer,
+            output: sum.output + run.output,
+        };
+        let sum = runs.split_first().map_or_else(Run::default, |(first, rest)| rest.iter().fold(*first, add));
+        self.rows.fetch_add(sum.rows, Relaxed);
         self.success.add(whole);
         self.queue.add(queue);
-        self.input.add(sum(|run| run.input));
-        self.infer.add(sum(|run| run.infer));
-        self.output.add(sum(|run| run.output));
+        self.input.add(sum.input);
+        self.infer.add(sum.infer);
+        self.output.add(sum.output);
     }
 
     /// A call failed with this fault after it was taken up; what was run before counts as run. A caller that went away

@@ -146,7 +146,7 @@ impl Work<'_> {
                     let queue = self.taken.saturating_duration_since(job.arrived);
                     let own = Run { rows: *rows, ..*run };
                     self.post.counters.answered_of(&own, queue, job.arrived.elapsed());
-                    self.answer(job, &outputs, &AnsweredRun { took, saved, batch: run.rows });
+                    self.answer(job, outputs, &AnsweredRun { took, saved, batch: run.rows });
                 }
                 Err(failure) => self.fail(job, &self.fault(failure, true), &[], took),
             }

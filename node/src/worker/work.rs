@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lineside_node_runtime::backend::{RunError, Session, guarded};
 use lineside_node_tasks::{Run, TaskContext, TaskError, split_report};
-use lineside_wire::{Executed, Fault, FaultCode, InferResult, RunReport, Tensor, join_tensors};
+use lineside_wire::{Executed, Fault, FaultCode, InferResult, RunReport, Tensor, into_payload};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -82,7 +82,7 @@ impl Work<'_> {
                 // Before the answer: who reads the statistics after it finds the call there.
                 let queue = self.taken.saturating_duration_since(job.arrived);
                 self.post.counters.answered(&runs, queue, job.arrived.elapsed(), now_ms());
-                self.answer(job, &outputs, &AnsweredRun { took, saved, batch: 1 });
+                self.answer(job, outputs, &AnsweredRun { took, saved, batch: 1 });
                 Ok(())
             }
             Ok(Err(TaskError::Run(RunError::Stopped))) if stopped => {
@@ -159,12 +159,13 @@ impl Work<'_> {
     }
 
     /// Sends an answer, and keeps it where the call says so.
-    pub(super) fn answer(self, mut job: QueuedRequest, outputs: &[Tensor], ran: &AnsweredRun) {
+    pub(super) fn answer(self, mut job: QueuedRequest, mut outputs: Vec<Tensor>, ran: &AnsweredRun) {
         if let (Some(key), Some(cache)) = (job.cache_key.take(), &self.post.cache) {
-            cache.put(key, outputs);
+            cache.put(key, &outputs);
         }
-        let (outputs, parameters) = split_report(outputs);
-        let (outputs, payload) = join_tensors(outputs);
+        let (sent, parameters) = split_report(&outputs);
+        outputs.truncate(sent.len());
+        let (outputs, payload) = into_payload(outputs);
         let result = InferResult {
             model: self.post.id.name.clone(),
             version: self.post.id.version,

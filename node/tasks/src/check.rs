@@ -109,21 +109,20 @@ pub fn check(
             clipped(&tensor.name, NAME_CHARS_MAX)
         )));
     }
-    let mut inputs = Vec::with_capacity(signature.inputs.len());
-    for spec in &signature.inputs {
-        let Some(at) = given.iter().position(|tensor| tensor.name == spec.name) else {
+    for (place, spec) in signature.inputs.iter().enumerate() {
+        let Some(behind) = given[place..].iter().position(|tensor| tensor.name == spec.name) else {
             let takes = list(&signature.inputs);
             return Err(invalid(format!(
                 "the input {:?} of {model} is missing: it takes {takes}",
                 spec.name
             )));
         };
-        let tensor = given.swap_remove(at);
-        fits(model, spec, &tensor)?;
-        inputs.push(tensor);
+        given.swap(place, place + behind);
+        fits(model, spec, &given[place])?;
     }
-    limits.keep(model, &inputs)?;
-    Ok(TensorRequest { inputs, wanted: wanted(model, signature, outputs)? })
+    given.truncate(signature.inputs.len());
+    limits.keep(model, &given)?;
+    Ok(TensorRequest { inputs: given, wanted: wanted(model, signature, outputs)? })
 }
 
 /// Checks tensors that a caller brings in another way than as inputs: the state that it kept. They are in the order of
