@@ -200,20 +200,23 @@ impl Balancer {
         tried: &[NodeId],
         now: Instant,
     ) -> Result<Lease, NoLease> {
-        self.lease_near(None, affinity, wanted, tried, now)
+        self.lease_near(|| None, affinity, wanted, tried, now)
     }
 
     /// The same, where the peer `idle_here` is in this very process and can run the call at once.
     pub(crate) fn lease_near(
         &self,
-        idle_here: Option<NodeId>,
+        idle_here: impl FnOnce() -> Option<NodeId>,
         affinity: Option<&str>,
         wanted: Wanted<'_>,
         tried: &[NodeId],
         now: Instant,
     ) -> Result<Lease, NoLease> {
+        let entries = self.entries.load();
+        // To find out costs a look-up, which decides nothing for an only peer.
+        let idle_here = if entries.len() > 1 { idle_here() } else { None };
         let how = How::ByPolicy { with_room: false, heard_since: 0, affinity, idle_here };
-        self.lease_one(wanted, tried, how, now)
+        self.lease_among(&entries, wanted, tried, how, now)
     }
 
     /// Leases the peer that a session belongs to among those that fit and that this call has not tried: all balancers
@@ -230,7 +233,7 @@ impl Balancer {
         tried: &[NodeId],
         now: Instant,
     ) -> Result<Lease, NoLease> {
-        self.lease_one(wanted, tried, How::OfSession(session), now)
+        self.lease_among(&self.entries.load(), wanted, tried, How::OfSession(session), now)
     }
 
     /// Leases this peer, if it can take the call and has fewer than so many.
@@ -276,7 +279,7 @@ impl Balancer {
         now: Instant,
     ) -> Result<Lease, NoLease> {
         let how = How::ByPolicy { with_room: true, heard_since: 0, affinity: None, idle_here: None };
-        self.lease_one(wanted, tried, how, now)
+        self.lease_among(&self.entries.load(), wanted, tried, how, now)
     }
 
     /// The same, of peers that gave a sign since a moment; the call that asks waits for one that has given none.
@@ -289,26 +292,26 @@ impl Balancer {
     ) -> Result<Lease, NoLease> {
         let heard_since = self.micros(since);
         let how = How::ByPolicy { with_room: true, heard_since, affinity: None, idle_here: None };
-        self.lease_one(wanted, tried, how, now)
+        self.lease_among(&self.entries.load(), wanted, tried, how, now)
     }
 
-    fn lease_one(
+    fn lease_among(
         &self,
+        entries: &[Entry],
         wanted: Wanted<'_>,
         tried: &[NodeId],
         how: How<'_>,
         now: Instant,
     ) -> Result<Lease, NoLease> {
         let now = self.micros(now);
-        let entries = self.entries.load();
         loop {
-            let Some(choice) = self.choose(&entries, wanted, tried, how, now) else {
+            let Some(choice) = self.choose(entries, wanted, tried, how, now) else {
                 let excluded = match how {
                     How::ByPolicy { .. } => None,
-                    How::OfSession(_) => affinity::excluded(&entries, wanted, tried, now),
+                    How::OfSession(_) => affinity::excluded(entries, wanted, tried, now),
                 };
                 return Err(excluded.map_or_else(
-                    || lease::no_lease(&entries, wanted),
+                    || lease::no_lease(entries, wanted),
                     |entry| NoLease::NotServing {
                         reason: format!("{} is ejected after a failed call", entry.candidate.name),
                     },
@@ -338,7 +341,8 @@ impl Balancer {
                 return Some(Choice { entry, on_probation, in_panic: false, turn_ends: 0, moves_on: 0 });
             }
         };
-        let by = By::of(self.settings().policy, affinity, idle_here, || self.draw());
+        let Balancing { policy, slow_start, .. } = self.settings();
+        let by = By::of(policy, affinity, idle_here, || self.draw());
         let is_out = |entry: &Entry| {
             tried.contains(&entry.candidate.node)
                 || (with_room && entry.peer.counts_as_full(now))
@@ -352,7 +356,7 @@ impl Balancer {
             |candidate| candidate.fit(wanted),
             is_out,
             asks_back,
-            self.moment(entries, now),
+            self.moment(entries, slow_start, now),
         )
     }
 
@@ -377,11 +381,11 @@ impl Balancer {
     }
 
     /// Gives a lease back and learns what became of its call.
-    pub fn report(&self, lease: Lease, outcome: Outcome, now: Instant) {
+    pub fn report(&self, mut lease: Lease, outcome: Outcome, now: Instant) {
         let now = self.micros(now);
         let peer = Arc::clone(&lease.peer);
         let taken_at = lease.taken_at;
-        let times = lease.times.clone();
+        let times = lease.times.take();
         // Given back first: what the peer reports of its load no longer holds this call.
         drop(lease);
         let was_known = peer.call_us() != 0;
@@ -518,14 +522,14 @@ impl Balancer {
         peer.stay_ejected_until(now + micros(jittered), now);
     }
 
-    fn moment(&self, entries: &[Entry], now: u64) -> Moment {
+    fn moment(&self, entries: &[Entry], slow_start: Duration, now: u64) -> Moment {
         let lots = 100 * entries.len().max(1) as u64;
         let typical_us = self.typical_us.load(Relaxed);
         Moment {
             now,
             typical_us,
             typical_root: choose::fourth_root(typical_us),
-            slow_start: micros(self.settings().slow_start),
+            slow_start: micros(slow_start),
             lot: mixed(self.leases.load(Relaxed).wrapping_mul(STEP)) % lots,
             turn: self.turn.load(Relaxed),
         }

@@ -42,6 +42,7 @@ use std::{num::NonZeroU8, time::Duration};
 
 use lineside_mesh::CallFailure;
 use lineside_wire::{CallContext, Executed, InferParams, NodeId};
+use smallvec::SmallVec;
 
 use crate::{Outcome, balancer::NoLease, call::CallError};
 use verdict::{Verdict, deadly};
@@ -95,7 +96,7 @@ pub(crate) struct History {
     repeatable: bool,
     of_session: bool,
     attempts_max: NonZeroU8,
-    tried: Vec<NodeId>,
+    tried: SmallVec<[NodeId; 1]>,
     tries: u8,
     runs: u8,
     /// Peers whose processes ended while they had it.
@@ -115,12 +116,12 @@ impl History {
     /// A call that was not tried yet, and how often it may be. A call of a session may have changed what the node
     /// remembers, and no node knows an idempotency key again: it is repeated only when nothing was run.
     #[must_use]
-    pub(crate) const fn new(context: &CallContext, attempts_max: NonZeroU8) -> Self {
+    pub(crate) fn new(context: &CallContext, attempts_max: NonZeroU8) -> Self {
         Self {
             attempts_max,
             repeatable: context.session.is_none(),
             of_session: context.session.is_some(),
-            tried: Vec::new(),
+            tried: SmallVec::new(),
             tries: 0,
             runs: 0,
             deaths: 0,

@@ -64,6 +64,7 @@
 //! **Invariant:** this crate knows no model format, no HTTP and no gossip; the member list is all it sees of the
 //! cluster.
 
+mod alarm;
 mod answer;
 mod balancer;
 mod budget;
@@ -87,6 +88,8 @@ mod text;
 mod text_request;
 mod transport;
 
+#[doc(hidden)]
+pub use alarm::Alarm;
 pub use answer::{Answer, AnswerError, Output};
 pub use balancer::{
     Balancer, Balancing, EjectionReason, Lease, NoLease, Outcome, Panic, PeerStatistics, Policy,

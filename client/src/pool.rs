@@ -5,6 +5,7 @@
 //! the gateways.
 
 mod ask;
+mod field;
 mod race;
 #[cfg(test)]
 mod tests;
@@ -103,8 +104,7 @@ impl Pool<Mesh> {
         tries: Arc<Tries>,
         call: &'a InferCall,
     ) -> BoxFuture<'a, Result<InferReply, CallError>> {
-        self.budget.called(Instant::now().into_std());
-        Box::pin(async move { race::run(self, &tries, call).await })
+        Box::pin(race::run(self, tries, call))
     }
 }
 
@@ -164,7 +164,6 @@ impl<T: Transport> Pool<T> {
     /// # Errors
     /// As those of [`Pool::infer`].
     pub async fn infer_by(&self, tries: &Tries, call: InferCall) -> Result<InferReply, CallError> {
-        self.budget.called(Instant::now().into_std());
         race::run(self, tries, &call).await
     }
 
@@ -190,7 +189,7 @@ impl<T: Transport> Pool<T> {
         }
         let affinity = call.context.affinity.as_deref();
         let is_idle = |own: &&Arc<dyn OwnNode>| own.is_idle(&call.params.model, call.params.version);
-        let idle_here = self.own_node.as_ref().filter(is_idle).map(|own| own.node());
+        let idle_here = || self.own_node.as_ref().filter(is_idle).map(|own| own.node());
         match self.balancer.lease_near(idle_here, affinity, wanted, history.tried(), now) {
             Err(NoLease::Exhausted) if may_return => self.balancer.lease(wanted, &[], now),
             result => result,

@@ -84,8 +84,9 @@ pub(super) struct Moment {
 }
 
 /// The fourth root of a time of at most [`CALL_US_MAX`](super::peer::CALL_US_MAX), in parts of 2^8.
-pub(super) const fn fourth_root(us: u64) -> u64 {
-    (us << 32).isqrt().isqrt()
+pub(super) fn fourth_root(us: u64) -> u64 {
+    // Exact in that range, and a tenth of the work of two integer roots.
+    (us as f64 * (1_u64 << 32) as f64).sqrt().sqrt() as u64
 }
 
 /// By what the peer is chosen.
@@ -384,4 +385,19 @@ fn length_of_turn(entry: &Entry, by: By, share: u64, capacity: u64, moment: Mome
 /// A place in a draw in which everyone has a chance in proportion to what he can do: the smallest wins.
 fn drawn(draw: u64, at: u64, turn: u64) -> u64 {
     affinity::weighed(super::mixed(draw.wrapping_add(at.wrapping_mul(super::STEP))), turn as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::peer::CALL_US_MAX, fourth_root};
+
+    #[test]
+    fn the_fourth_root_is_exact_on_both_sides_of_each_step() {
+        for root in 1..=fourth_root(CALL_US_MAX.into()) + 1 {
+            let step = root.pow(4).div_ceil(1 << 32);
+            for us in [step - 1, step] {
+                assert_eq!(fourth_root(us), (us << 32).isqrt().isqrt(), "{us}");
+            }
+        }
+    }
 }

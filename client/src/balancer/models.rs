@@ -1,7 +1,7 @@
 //! How long the answers for each model take, over all peers: what is usual for it.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     sync::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -25,10 +25,11 @@ const SLACK: u64 = 10_000;
 /// What is as long as usual. Peers are compared by the thousandth.
 pub(super) const AS_USUAL: u64 = 1_000;
 
-/// The models that were called. A snapshot, replaced at a model's first call.
+/// The models that were called. A snapshot, replaced at a model's first call. Among a few names, a search is cheaper
+/// than a hash.
 #[derive(Debug, Default)]
 pub(super) struct Models {
-    known: ArcSwap<HashMap<ModelName, Arc<Times>>>,
+    known: ArcSwap<BTreeMap<ModelName, Arc<Times>>>,
     adding: Mutex<()>,
 }
 
@@ -71,7 +72,7 @@ impl Models {
             return None;
         }
         let _one_at_a_time = self.adding.try_lock().ok()?;
-        let mut more = HashMap::clone(&self.known.load());
+        let mut more = BTreeMap::clone(&self.known.load());
         if more.len() >= MODELS_MAX {
             return None;
         }
@@ -95,7 +96,7 @@ impl Models {
         if known.len() >= MODELS_MAX
             && let Ok(_one_at_a_time) = self.adding.try_lock()
         {
-            let mut fewer = HashMap::clone(&self.known.load());
+            let mut fewer = BTreeMap::clone(&self.known.load());
             fewer.retain(|model, _| is_served(model));
             self.known.store(Arc::new(fewer));
         }

@@ -187,7 +187,10 @@ impl TooLong {
 
     /// The next of the two moments.
     pub(crate) fn next(&self) -> Option<Instant> {
-        [self.hedge_at, self.slow_at].into_iter().flatten().min()
+        match (self.hedge_at, self.slow_at) {
+            (Some(hedge_at), Some(slow_at)) => Some(hedge_at.min(slow_at)),
+            (hedge_at, slow_at) => hedge_at.or(slow_at),
+        }
     }
 
     /// Why a second try is due at this moment; said once for each reason.

@@ -7,130 +7,30 @@
 //!               └──deadline──> late
 //! ```
 //!
-//! The driver of [`History`] and [`StallDetector`]. All times of a call share one timer, and the first try
-//! lives in the call's own memory: a call that is answered at once costs no more for all of this.
+//! The driver of [`History`] and [`StallDetector`]. All times of a call share one [`Alarm`], which sets no timer for a
+//! call that is answered at once.
 
-use std::{
-    future::poll_fn,
-    pin::{Pin, pin},
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{future::poll_fn, ops::Deref, task::Poll, time::Duration};
 
-use futures_util::future::Either;
-use lineside_mesh::{CallFailure, Outbound};
-use lineside_wire::{CallContext, Executed, RunReport, method};
-use tokio::time::{Instant, Sleep, sleep, sleep_until};
+use futures_util::future::BoxFuture;
+use lineside_mesh::{CallFailure, Destination, Outbound};
+use lineside_wire::{CallContext, Executed, method};
+use tokio::time::Instant;
 use tracing::{Instrument, debug, debug_span};
 
-use super::{LAST_WORD, Pool, STALL_AFTER_MIN, Tries, destination, micros, own_load, read};
+use super::{
+    LAST_WORD, Pool, STALL_AFTER_MIN, Tries, destination,
+    field::{Field, Runner, TryResult},
+    micros, own_load, read,
+};
 use crate::{
-    Balancer, Outcome, Wanted,
+    Alarm, Outcome, Wanted,
     balancer::Lease,
     budget::Why,
     call::{CallError, InferCall, InferReply},
     failover::{Due, History, Next, Patience, Sign, StallDetector, TooLong, due},
     transport::Transport,
 };
-
-/// What a try's future gives.
-type TryResult = Result<InferReply, CallFailure>;
-
-/// One try that runs, but for its future.
-struct Runner {
-    lease: Lease,
-    why: Why,
-    begun: Instant,
-    stall: StallDetector,
-}
-
-/// Where a try's future is: the first is in the call's own memory, later ones, which are few, have some of their own.
-enum Place<'p, F> {
-    First(Pin<&'p mut Option<F>>),
-    Later(Pin<Box<F>>),
-}
-
-impl<F: Future<Output = TryResult>> Place<'_, F> {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<TryResult> {
-        match self {
-            Self::First(place) => match place.as_mut().as_pin_mut() {
-                Some(future) => future.poll(cx),
-                None => Poll::Pending,
-            },
-            Self::Later(future) => future.as_mut().poll(cx),
-        }
-    }
-}
-
-impl<F> Drop for Place<'_, F> {
-    /// A try that is given up is cancelled at once, also the first, whose memory lives as long as the call: it could
-    /// still be sent.
-    fn drop(&mut self) {
-        if let Self::First(place) = self {
-            place.set(None);
-        }
-    }
-}
-
-/// The tries that run.
-struct Field<'p, F> {
-    slots: [Option<(Runner, Place<'p, F>)>; 2],
-    balancer: &'p Balancer,
-}
-
-impl<'p, F: Future<Output = TryResult>> Field<'p, F> {
-    /// The next try that ends; `None` when the alarm goes first. An answer counts more than a time that is over.
-    async fn next(&mut self, mut alarm: Pin<&mut Sleep>) -> Option<(Runner, TryResult)> {
-        poll_fn(|cx| {
-            for slot in &mut self.slots {
-                let Some((_, future)) = slot else { continue };
-                if let Poll::Ready(ended) = future.poll(cx)
-                    && let Some((runner, _)) = slot.take()
-                {
-                    return Poll::Ready(Some((runner, ended)));
-                }
-            }
-            alarm.as_mut().poll(cx).map(|()| None)
-        })
-        .await
-    }
-
-    fn add(&mut self, runner: Runner, future: Place<'p, F>) {
-        let free = self.slots.iter_mut().find(|slot| slot.is_none());
-        *free.expect("a second try begins only beside one") = Some((runner, future));
-    }
-
-    fn runners(&mut self) -> impl Iterator<Item = &mut Runner> {
-        self.slots.iter_mut().flatten().map(|(runner, _)| runner)
-    }
-
-    fn is_empty(&self) -> bool {
-        self.slots.iter().all(Option::is_none)
-    }
-
-    /// The only try; `None` when there are two, or none.
-    const fn only(&self) -> Option<&Runner> {
-        match &self.slots {
-            [Some((runner, _)), None] | [None, Some((runner, _))] => Some(runner),
-            [None, None] | [Some(_), Some(_)] => None,
-        }
-    }
-
-    /// Cancels the tries that run.
-    fn clear(&mut self) -> impl Iterator<Item = Runner> {
-        std::mem::take(&mut self.slots).into_iter().flatten().map(|(runner, _)| runner)
-    }
-}
-
-impl<F> Drop for Field<'_, F> {
-    /// Whoever waited for the call went away. A peer that had far more time than it needs is told of all the same: where
-    /// callers are less patient than their deadlines, nobody else would ever find out that it hangs.
-    fn drop(&mut self) {
-        for (runner, _) in std::mem::take(&mut self.slots).into_iter().flatten() {
-            self.balancer.report(runner.lease, Outcome::Abandoned, Instant::now().into_std());
-        }
-    }
-}
 
 /// What follows an event.
 enum Step {
@@ -162,37 +62,35 @@ struct Race<'a, T> {
 /// Runs one call.
 pub(super) async fn run<T: Transport>(
     pool: &Pool<T>,
-    tries: &Tries,
+    tries: impl Deref<Target = Tries>,
     call: &InferCall,
 ) -> Result<InferReply, CallError> {
-    let mut race = Race::new(pool, tries, call);
-    let (lease, why) = match race.next_lease(Why::First) {
-        Step::Begin(lease, why) => (lease, why),
+    let now = Instant::now();
+    pool.budget.called(now.into_std());
+    let mut race = Race::new(pool, &tries, call);
+    let mut field = Field::new(&pool.balancer);
+    let mut alarm = Alarm::default();
+    match race.next_lease(Why::First, now) {
+        Step::Begin(lease, why) => field.add(race.start(lease, why, now)),
         Step::Done(result) => return result,
         Step::Wait | Step::After(_) => unreachable!("a first try begins, or the call has failed"),
-    };
-    let (runner, future) = race.start(lease, why);
-    let first = pin!(Some(future));
-    let mut field = Field { slots: [Some((runner, Place::First(first))), None], balancer: &pool.balancer };
-    let mut alarm = pin!(sleep_until(race.wake(&mut field)));
+    }
     loop {
         let wake = race.wake(&mut field);
-        if alarm.deadline() != wake {
-            alarm.as_mut().reset(wake);
-        }
-        let mut step = match field.next(alarm.as_mut()).await {
-            Some((runner, ended)) => race.ended(runner, ended, &mut field),
-            None => race.alarm(&mut field),
-        };
+        // An answer counts more than a time that is over.
+        let mut step = poll_fn(|cx| match field.poll(cx) {
+            Poll::Ready((runner, Ok(reply))) => Poll::Ready(race.answered(*runner, reply, &field)),
+            Poll::Ready((runner, Err(failure))) => Poll::Ready(race.failed(*runner, failure, &mut field)),
+            Poll::Pending => alarm.poll(wake, cx).map(|()| race.alarm(&mut field)),
+        })
+        .await;
         if let Step::After(backoff) = step {
-            sleep(backoff).await;
-            step = race.next_lease(Why::Repeat);
+            let until = Instant::now() + backoff;
+            poll_fn(|cx| alarm.poll(until, cx)).await;
+            step = race.next_lease(Why::Repeat, Instant::now());
         }
         match step {
-            Step::Begin(lease, why) => {
-                let (runner, future) = race.start(lease, why);
-                field.add(runner, Place::Later(Box::pin(future)));
-            }
+            Step::Begin(lease, why) => field.add(race.start(lease, why, Instant::now())),
             Step::Wait | Step::After(_) => {}
             Step::Done(result) => {
                 race.settle(&mut field, result.is_ok());
@@ -226,8 +124,7 @@ impl<'a, T: Transport> Race<'a, T> {
     }
 
     /// The peer of a try that begins while none runs, if there is still time and one left.
-    fn next_lease(&self, why: Why) -> Step {
-        let now = Instant::now();
+    fn next_lease(&self, why: Why, now: Instant) -> Step {
         if self.call.deadline <= now {
             return Step::Done(Err(self.history.late(Executed::No)));
         }
@@ -237,8 +134,7 @@ impl<'a, T: Transport> Race<'a, T> {
         }
     }
 
-    fn start(&mut self, lease: Lease, why: Why) -> (Runner, impl Future<Output = TryResult> + use<'a, T>) {
-        let now = Instant::now();
+    fn start(&mut self, lease: Lease, why: Why, now: Instant) -> Box<Runner<'a>> {
         let to = destination(&lease);
         let attempt = self.history.begin(to.node);
         self.pool.budget.counters().tried(why);
@@ -255,38 +151,36 @@ impl<'a, T: Transport> Race<'a, T> {
         let own = self.pool.own_node.as_ref().filter(|own| own.node() == to.node);
         let (future, stall) = match own.and_then(|own| own.infer(&call.params, &call.payload, &context)) {
             // There is no connection that could fall silent.
-            Some(future) => (Either::Left(future), StallDetector::new(None, None, now.into_std())),
+            Some(future) => (future, StallDetector::new(None, None, now.into_std())),
             None => {
                 let signs = self.patience.and_then(|_| self.pool.transport.signs(to));
-                let params = &call.params;
-                let payload = call.payload.clone();
-                let outbound = Outbound { method: method::INFER, context, params, payload };
-                let answer = self.pool.transport.call(to, outbound);
-                let read = async move {
-                    read(answer.await?, to.node)
-                        .map_err(|reason| CallFailure::Invalid { node: to.node, reason })
-                };
-                (Either::Right(read), StallDetector::new(self.patience, signs, now.into_std()))
+                (self.send(to, context), StallDetector::new(self.patience, signs, now.into_std()))
             }
         };
-        (Runner { lease, why, begun: now, stall }, future.instrument(span))
+        Box::new(Runner { future: future.instrument(span), lease, why, begun: now, stall })
+    }
+
+    /// A try over the network.
+    fn send(&self, to: Destination, context: CallContext) -> BoxFuture<'a, TryResult> {
+        let (transport, InferCall { params, payload, .. }) = (&self.pool.transport, self.call);
+        Box::pin(async move {
+            let outbound = Outbound { method: method::INFER, context, params, payload: payload.clone() };
+            let reply = transport.call(to, outbound).await?;
+            read(reply, to.node).map_err(|reason| CallFailure::Invalid { node: to.node, reason })
+        })
     }
 
     /// When there is something to do if nothing happens.
-    fn wake<F: Future<Output = TryResult>>(&self, field: &mut Field<'_, F>) -> Instant {
-        let looks = field.runners().filter_map(|runner| runner.stall.next_look()).map(Instant::from_std);
-        looks.chain(self.too_long.next().map(Instant::from_std)).fold(self.until, Instant::min)
+    fn wake(&self, field: &mut Field<'_>) -> Instant {
+        let earlier = |wake: Instant, at: Option<_>| at.map_or(wake, |at| wake.min(Instant::from_std(at)));
+        field
+            .runners()
+            .map(|runner| runner.stall.next_look())
+            .fold(earlier(self.until, self.too_long.next()), earlier)
     }
 
-    fn ended<F>(&mut self, runner: Runner, ended: TryResult, field: &mut Field<'_, F>) -> Step
-    where
-        F: Future<Output = TryResult>,
-    {
+    fn failed(&mut self, runner: Runner<'_>, failure: CallFailure, field: &mut Field<'_>) -> Step {
         let why = runner.why;
-        let failure = match ended {
-            Ok(reply) => return self.answered(runner, reply, field),
-            Err(failure) => failure,
-        };
         debug!(model = %self.call.params.model, attempt = self.history.tries(), %failure, "a try failed");
         self.too_long = TooLong::default();
         let died = matches!(failure, CallFailure::Lost { died: true, .. });
@@ -300,7 +194,7 @@ impl<'a, T: Transport> Race<'a, T> {
         match next {
             Next::GiveUp(error) => Step::Done(Err(error)),
             Next::Wait => Step::Wait,
-            Next::Elsewhere if field.is_empty() => self.next_lease(Why::Moved),
+            Next::Elsewhere if field.is_empty() => self.next_lease(Why::Moved, Instant::now()),
             Next::Elsewhere => {
                 if why == Why::Slow {
                     // It ran nothing: the first takes too long still.
@@ -311,7 +205,7 @@ impl<'a, T: Transport> Race<'a, T> {
             Next::Again { .. } if !self.may_repeat(Why::Repeat, died) => self.give_up(),
             Next::Again { backoff } => Step::After(backoff),
             // A peer first: where there is no other, no repeat is spent.
-            Next::SecondOpinion => match self.next_lease(Why::Opinion) {
+            Next::SecondOpinion => match self.next_lease(Why::Opinion, Instant::now()) {
                 Step::Begin(..) if !self.may_repeat(Why::Opinion, false) => self.give_up(),
                 step => step,
             },
@@ -323,34 +217,33 @@ impl<'a, T: Transport> Race<'a, T> {
     }
 
     /// Whether a try was not sent, as it is at this moment: since the last look it may have been.
-    fn is_unsent(&self, runner: &Runner) -> bool {
+    fn is_unsent(&self, runner: &Runner<'_>) -> bool {
         let connected = || self.pool.transport.signs(destination(&runner.lease)).is_some();
         runner.stall.sign() == Sign::Unsent && !connected()
     }
 
-    fn answered<F>(&mut self, runner: Runner, reply: InferReply, field: &Field<'_, F>) -> Step
-    where
-        F: Future<Output = TryResult>,
-    {
+    fn answered(&self, runner: Runner<'_>, mut reply: InferReply, field: &Field<'_>) -> Step {
         let Runner { lease, why, begun, .. } = runner;
+        let now = Instant::now();
         let load = own_load(&reply.report, lease.node());
-        self.pool.report(lease, Outcome::Answered { load, took: begun.elapsed() });
+        self.pool.balancer.report(lease, Outcome::Answered { load, took: now - begun }, now.into_std());
         if why == Why::Hedge && !field.is_empty() {
             self.pool.budget.counters().hedges_won.add();
         }
         // A gateway counts the tries behind it; those at other gateways come on top.
-        let attempts = reply.report.attempts.saturating_add(self.history.tries().saturating_sub(1));
-        let report = RunReport { attempts, ..reply.report };
-        Step::Done(Ok(InferReply { report, ..reply }))
+        reply.report.attempts = reply.report.attempts.saturating_add(self.history.tries().saturating_sub(1));
+        Step::Done(Ok(reply))
     }
 
-    fn alarm<F: Future<Output = TryResult>>(&mut self, field: &mut Field<'_, F>) -> Step {
+    fn alarm(&mut self, field: &mut Field<'_>) -> Step {
         let now = Instant::now();
         let pool = self.pool;
         if self.until <= now {
             let unsent = field.runners().all(|runner| self.is_unsent(runner));
             let executed = if unsent { Executed::No } else { Executed::Maybe };
-            field.clear().for_each(|runner| pool.report(runner.lease, Outcome::Late));
+            while let Some(runner) = field.pop() {
+                pool.report(runner.lease, Outcome::Late);
+            }
             return Step::Done(Err(self.history.late(executed)));
         }
         for Runner { lease, stall, .. } in field.runners() {
@@ -368,7 +261,7 @@ impl<'a, T: Transport> Race<'a, T> {
     }
 
     /// A second try, where one is due and another peer can take it.
-    fn due<F: Future<Output = TryResult>>(&mut self, field: &mut Field<'_, F>) -> Step {
+    fn due(&mut self, field: &mut Field<'_>) -> Step {
         let now = Instant::now();
         let Some(only) = field.only() else {
             // A time that stays in the past would have the alarm go off without end.
@@ -416,8 +309,9 @@ impl<'a, T: Transport> Race<'a, T> {
     }
 
     /// Gives up tries that were not sent.
-    fn leave<F: Future<Output = TryResult>>(&mut self, field: &mut Field<'_, F>) {
-        for Runner { lease, begun, .. } in field.clear() {
+    fn leave(&mut self, field: &mut Field<'_>) {
+        while let Some(runner) = field.pop() {
+            let Runner { lease, begun, .. } = *runner;
             let reason = format!("no connection within {:?}", begun.elapsed());
             let unsent = CallFailure::Lost { node: lease.node(), sent: false, died: false, reason };
             // What it says of the peer is too much: a dial that is slow may still succeed.
@@ -445,10 +339,10 @@ impl<'a, T: Transport> Race<'a, T> {
     }
 
     /// Tells the balancer what became of the other tries.
-    fn settle<F: Future<Output = TryResult>>(&mut self, field: &mut Field<'_, F>, is_answered: bool) {
-        for Runner { lease, stall, .. } in field.clear() {
-            let stalled = stall.sign() == Sign::Stalled;
-            self.pool.report(lease, if stalled { Outcome::Late } else { Outcome::Overtaken });
+    fn settle(&mut self, field: &mut Field<'_>, is_answered: bool) {
+        while let Some(runner) = field.pop() {
+            let stalled = runner.stall.sign() == Sign::Stalled;
+            self.pool.report(runner.lease, if stalled { Outcome::Late } else { Outcome::Overtaken });
         }
         for lease in self.accused.drain(..) {
             let outcome = if is_answered { Outcome::Erred } else { Outcome::Heard };

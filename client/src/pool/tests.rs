@@ -510,3 +510,12 @@ async fn a_question_goes_to_the_next_member_when_one_is_silent() {
     let answer: Result<InferResult, _> = floor.pool.ask(method::HEALTH, &(), within).await;
     assert!(matches!(answer, Err(AskError::Refused { .. })), "{answer:?}");
 }
+
+#[tokio::test]
+async fn the_future_of_a_call_is_small() {
+    let floor = Floor::with([("press", QUICK)]);
+    let call = call(Duration::from_secs(1));
+    // It is copied into its box, and mimalloc's fast path ends at this size.
+    let size = size_of_val(&race::run(&floor.pool, &floor.pool.tries, &call));
+    assert!(size <= 1_024, "{size} bytes");
+}
