@@ -14,13 +14,13 @@ mod routed;
 mod routed_text;
 mod task;
 
-use std::{sync::Arc, time::Duration};
+use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
-use lineside_client::{CallError, InferCall, InferReply};
+use lineside_client::{Alarm, CallError, InferCall, InferReply};
 use lineside_wire::{
     CallContext, Executed, Fault, FaultCode, InferParams, ModelName, NodeId, PayloadBuilder,
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::{
     auth::{Caller, Cost, Permission},
@@ -217,7 +217,9 @@ impl<'a> Inference<'a> {
         let model = request.params.model.as_str();
         self.authorize(Some(model))?;
         self.charge(model, 1)?;
-        self.call(request).await
+        let _permit = self.permit()?;
+        let mut call = self.cluster_call(request);
+        self.call(&mut call).await
     }
 
     fn authorize(&self, model: Option<&str>) -> Result<(), Fault> {
@@ -249,42 +251,43 @@ impl<'a> Inference<'a> {
         context
     }
 
-    /// Calls the cluster and the model's route under a permit, and counts the outcome.
-    async fn call(mut self, request: TensorRequest) -> Result<Inferred, InferenceError> {
-        let shared = &self.gateway.shared;
-        let _permit = permit(shared, self.caller, self.envelope.has_permit)?;
+    fn permit(&self) -> Result<Option<Permit>, Fault> {
+        permit(self.shared(), self.caller, self.envelope.has_permit)
+    }
+
+    /// Combines a request with its envelope.
+    fn cluster_call(&mut self, request: TensorRequest) -> InferCall {
         let TensorRequest { params, payload, timeout, priority, session, affinity } = request;
         let mut context = self.context(affinity);
         if priority != 0 {
             context.priority = priority;
         }
         context.session = session.or(context.session);
-        let deadline = self.envelope.deadline(shared, timeout);
-        let model = params.model.clone();
+        InferCall { params, payload, deadline: self.envelope.deadline(self.shared(), timeout), context }
+    }
+
+    /// Calls the cluster and the model's route, and counts the outcome. The caller holds a permit.
+    async fn call(&self, call: &mut InferCall) -> Result<Inferred, InferenceError> {
+        let shared = self.shared();
         let begun = Instant::now();
-        let _pending = shared.metrics.pending(&model);
-        let mut call = InferCall { params, payload, deadline, context };
-        let route = shared.routing.route(model.as_str());
+        let _pending = shared.metrics.pending(&call.params.model);
+        let route = shared.routing.route(call.params.model.as_str());
         let outcome = match (&route, &self.envelope.escalation) {
-            (None, None) => {
-                infer_on_cluster(self.gateway, &call).await.map(|(reply, room)| (reply, room, None))
-            }
+            (None, None) => infer_on_cluster(self.gateway, call).await,
             (None, Some(escalation)) => return Err(escalation.without_route().into()),
-            (Some(route), _) => self
-                .call_routed(route, &mut call)
-                .await
-                .map(|(reply, room, source)| (reply, room, Some(source))),
+            // Boxed, so that it does not enlarge the future of every request.
+            (Some(route), _) => {
+                Box::pin(self.call_routed(route, call)).await.map(|answer| self.with_source(answer))
+            }
         };
-        let (mut reply, room, source) =
-            outcome.inspect_err(|error| error.count(shared, &model, route.is_some()))?;
-        shared.metrics.inferred(Some(&model), Outcome::Answered(&reply.report, begun.elapsed()));
-        // Over HTTP a header says that the edge has answered, and the usual response stays as cheap as without a route.
-        if let Some(source) = source.as_ref().filter(|source| source.reason.is_some() || self.state.is_none())
-        {
-            source.write(&mut reply.result.parameters);
+        let model = &call.params.model;
+        match &outcome {
+            Ok(Inferred { reply, .. }) => {
+                shared.metrics.inferred(Some(model), Outcome::Answered(&reply.report, begun.elapsed()));
+            }
+            Err(error) => error.count(shared, model, route.is_some()),
         }
-        let flight = Flight::from(&reply.report).with_source(source);
-        Ok(Inferred { reply, room, flight })
+        outcome
     }
 }
 
@@ -292,7 +295,7 @@ impl<'a> Inference<'a> {
 pub(crate) async fn infer_on_cluster(
     gateway: &Gateway,
     call: &InferCall,
-) -> Result<(InferReply, Reservation), InferenceError> {
+) -> Result<Inferred, InferenceError> {
     let Gateway { cluster, shared, .. } = gateway;
     // A traced call names its own span. The original stays as it is, for a route's targets.
     let mut traced = call.context.traceparent.is_some().then(|| Box::new(call.clone()));
@@ -300,14 +303,20 @@ pub(crate) async fn infer_on_cluster(
         traced.as_mut().and_then(|call| shared.trace_call(call.params.model.as_str(), &mut call.context));
     let call = traced.as_deref().unwrap_or(call);
     // The pool keeps the deadline. The grace only makes sure that no bug there holds a client for ever.
-    let reply = timeout_at(call.deadline + GRACE, cluster.infer_borrowed(call));
-    match reply.await.unwrap_or(Err(CallError::Late { attempts: 0, executed: Executed::Maybe })) {
+    let (mut alarm, latest) = (Alarm::default(), call.deadline + GRACE);
+    let mut reply = cluster.infer_borrowed(call);
+    let late = |()| Err(CallError::Late { attempts: 0, executed: Executed::Maybe });
+    let reply = poll_fn(|cx| match reply.as_mut().poll(cx) {
+        Poll::Pending => alarm.poll(latest, cx).map(late),
+        ready @ Poll::Ready(_) => ready,
+    });
+    match reply.await {
         Ok(reply) => {
             if let Some(span) = span {
                 shared.traced_answer(span, &reply.report);
             }
             match shared.bodies.reserve(reply.payload.len()) {
-                Ok(room) => Ok((reply, room)),
+                Ok(room) => Ok(Inferred { flight: Flight::from(&reply.report), reply, room }),
                 Err(fault) => Err(InferenceError {
                     call: Some((Some(reply.report.node), reply.report.attempts)),
                     is_known: true,

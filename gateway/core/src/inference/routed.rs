@@ -6,9 +6,10 @@ use lineside_client::{InferCall, InferReply};
 use lineside_wire::{Fault, FaultCode, InferParams, Parameter, Task};
 use tokio::time::Instant;
 
-use super::{Inference, InferenceError, infer_on_cluster};
+use super::{Inference, InferenceError, Inferred, infer_on_cluster};
 use crate::{
     body::Reservation,
+    explain::Flight,
     gateway::Gateway,
     routing::{
         Attempt, Egress, Fallback, Route, Source,
@@ -33,7 +34,7 @@ impl Inference<'_> {
         let egress =
             self.caller.egress().forbid(self.envelope.is_local_only).take(&mut call.params.parameters)?;
         let is_job = self.envelope.job_timeout.is_some();
-        // The rare paths are boxed, so that they do not enlarge the future of every request.
+        // The rare paths are boxed, so that they do not enlarge the future of every routed request.
         if let Some(escalation) = &self.envelope.escalation {
             let (attempt, request) = self.for_targets(route, call, egress);
             return Ok(shared(Box::pin(escalation.run(attempt, request)).await?));
@@ -60,8 +61,10 @@ impl Inference<'_> {
         call.params.parameters.remove(InferParams::QUEUE_TIMEOUT);
         let (attempt, request) = self.for_targets(route, call, egress);
         let answer = match outcome {
-            Ok((reply, room)) if !escalates => return Ok((reply, room, Arc::clone(&route.edge))),
-            Ok((reply, room)) => (reply, room, Source::clone(&route.edge)),
+            Ok(Inferred { reply, room, .. }) if !escalates => {
+                return Ok((reply, room, Arc::clone(&route.edge)));
+            }
+            Ok(Inferred { reply, room, .. }) => (reply, room, Source::clone(&route.edge)),
             Err(mut error) if is_sequence && error.fault.code == FaultCode::ModelNotFound => {
                 // The model lists have it, so "not found" alone would puzzle.
                 error.fault.message.push_str("; its route was not used: sequences are never routed");
@@ -78,6 +81,15 @@ impl Inference<'_> {
         } else {
             answer
         }))
+    }
+
+    /// Notes in a response who gave it.
+    pub(super) fn with_source(&self, (mut reply, room, source): Sourced<Arc<Source>>) -> Inferred {
+        // Over HTTP a header says that the edge has answered, and the usual response stays as cheap as without a route.
+        if source.reason.is_some() || self.state.is_none() {
+            source.write(&mut reply.result.parameters);
+        }
+        Inferred { flight: Flight::from(&reply.report).with_source(Some(source)), reply, room }
     }
 
     fn for_targets<'a>(

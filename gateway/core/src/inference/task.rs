@@ -171,8 +171,10 @@ impl Inference<'_> {
             task: Some(model.task),
             classification: Default::default(),
         };
-        let outcome = self.call(TensorRequest::new(params, payload)).await;
-        drop(room);
+        let permit = self.permit()?;
+        let mut call = self.cluster_call(TensorRequest::new(params, payload));
+        let outcome = self.call(&mut call).await;
+        drop((call, permit, room));
         let Inferred { reply, room, flight } = outcome?;
         let node = reply.report.node;
         let attempts = reply.report.attempts;

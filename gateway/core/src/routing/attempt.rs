@@ -118,7 +118,8 @@ impl Attempt<'_> {
             deadline: self.deadline,
             context: self.context.clone(),
         };
-        infer_on_cluster(self.gateway, &call).await.map_err(|error| error.fault)
+        let inferred = infer_on_cluster(self.gateway, &call).await.map_err(|error| error.fault)?;
+        Ok((inferred.reply, inferred.room))
     }
 
     async fn infer_upstream(
