@@ -1,13 +1,27 @@
 //! A walk over JSON, value by value: whoever walks decides who reads the next one.
 //!
-//! Values that are not large are read by `serde_json`, which also decides whether they are JSON.
+//! Plain strings and shapes, which every request has, are read here: starting `serde_json` costs more than they do. It
+//! reads the other values that are not large, and words the error for a value that is invalid.
+
+use std::borrow::Cow;
 
 use lineside_gateway_core::bounded::Text;
-use lineside_wire::Fault;
+use lineside_wire::{Fault, RANK_MAX};
 use serde::Deserialize;
 use serde_json::de::SliceRead;
 
-use super::{excerpt, invalid};
+use super::{excerpt, invalid, number};
+
+/// Whether a byte is ASCII that stands for itself in a string.
+const IS_PLAIN: [bool; 256] = {
+    let mut table = [false; 256];
+    let mut byte = b' ';
+    while byte.is_ascii() {
+        table[byte as usize] = byte != b'"' && byte != b'\\';
+        byte += 1;
+    }
+    table
+};
 
 /// A place in a text that is to be JSON.
 pub(super) struct Cursor<'a> {
@@ -23,11 +37,14 @@ impl<'a> Cursor<'a> {
     }
 
     /// The next byte that is no space; the walk stops before it.
+    #[inline]
     pub(super) fn next(&mut self) -> Option<u8> {
-        while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.text.get(self.at) {
-            self.at += 1;
+        loop {
+            match *self.text.get(self.at)? {
+                b' ' | b'\t' | b'\n' | b'\r' => self.at += 1,
+                byte => return Some(byte),
+            }
         }
-        self.text.get(self.at).copied()
     }
 
     /// All that lies ahead.
@@ -58,28 +75,75 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Reads an object. `member` is called with each name, before its value, which it reads.
+    /// Reads a string.
+    ///
+    /// # Errors
+    /// The next value is not a valid string.
+    #[inline]
+    pub(super) fn string(&mut self) -> Result<Cow<'a, str>, Fault> {
+        match self.plain_string().map(std::str::from_utf8) {
+            Some(Ok(text)) => Ok(Cow::Borrowed(text)),
+            _ => self.value().map(|Text(text)| text),
+        }
+    }
+
+    /// Reads a string of ASCII without escapes. At any other value it returns `None` and stays before it.
+    #[inline]
+    fn plain_string(&mut self) -> Option<&'a [u8]> {
+        self.next().filter(|byte| *byte == b'"')?;
+        let rest = self.text.get(self.at + 1..)?;
+        let length = rest.iter().position(|byte| !IS_PLAIN[usize::from(*byte)])?;
+        (rest[length] == b'"').then(|| {
+            self.at += length + 2;
+            &rest[..length]
+        })
+    }
+
+    /// Reads an array of up to [`RANK_MAX`] numbers from 0 to `i64::MAX`. At any other value it returns `None` and
+    /// stays before it.
+    pub(super) fn dims(&mut self) -> Option<Vec<u64>> {
+        let mut ahead = Self { ..*self };
+        ahead.eat(b'[').then_some(())?;
+        let mut dims = Vec::with_capacity(RANK_MAX);
+        while !ahead.eat(b']') {
+            if dims.len() == RANK_MAX || !(dims.is_empty() || ahead.eat(b',')) {
+                return None;
+            }
+            // Without a sign: `serde_json` takes -0 for a float.
+            ahead.next().filter(u8::is_ascii_digit)?;
+            let (dim, length) = number::whole::<i64>(ahead.rest())?;
+            dims.push(dim.unsigned_abs());
+            ahead.skip(length.get());
+        }
+        self.at = ahead.at;
+        Some(dims)
+    }
+
+    /// Reads an object. `member` is called with each name in UTF-8, before its value, which it reads.
     ///
     /// # Errors
     /// It is no object; or those of `member`.
     pub(super) fn object(
         &mut self,
-        mut member: impl FnMut(&mut Self, &str) -> Result<(), Fault>,
+        mut member: impl FnMut(&mut Self, &[u8]) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         self.open(b'{', "an object, {...}")?;
-        if self.closed(b'}') {
+        if self.eat(b'}') {
             return Ok(());
         }
         loop {
-            match self.next() {
-                Some(b'"') => {}
-                Some(_) => return Err(self.expected("a name in quotes")),
-                None => return Err(self.ended()),
-            }
-            let name = self.value::<Text<'a>>()?.0;
+            let unescaped;
+            let name = match self.plain_string() {
+                Some(name) => name,
+                None if self.next() == Some(b'"') => {
+                    unescaped = self.value::<Text<'a>>()?;
+                    unescaped.0.as_bytes()
+                }
+                None => return Err(self.expected("a name in quotes")),
+            };
             self.open(b':', "a colon")?;
-            member(self, &name)?;
-            if self.closed(b'}') {
+            member(self, name)?;
+            if self.eat(b'}') {
                 return Ok(());
             }
             self.open(b',', "a comma or }")?;
@@ -95,12 +159,12 @@ impl<'a> Cursor<'a> {
         mut entry: impl FnMut(&mut Self) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
         self.open(b'[', "an array, [...]")?;
-        if self.closed(b']') {
+        if self.eat(b']') {
             return Ok(());
         }
         loop {
             entry(self)?;
-            if self.closed(b']') {
+            if self.eat(b']') {
                 return Ok(());
             }
             self.open(b',', "a comma or ]")?;
@@ -118,24 +182,24 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    #[inline]
     fn open(&mut self, byte: u8, what: &str) -> Result<(), Fault> {
-        match self.next() {
-            Some(there) if there == byte => {
-                self.at += 1;
-                Ok(())
-            }
-            Some(_) => Err(self.expected(what)),
-            None => Err(self.ended()),
-        }
+        if self.eat(byte) { Ok(()) } else { Err(self.expected(what)) }
     }
 
-    fn closed(&mut self, byte: u8) -> bool {
-        let closed = self.next() == Some(byte);
-        self.at += usize::from(closed);
-        closed
+    /// Skips `byte` if it comes next, and returns whether it did.
+    #[inline]
+    fn eat(&mut self, byte: u8) -> bool {
+        let is_next = self.next() == Some(byte);
+        self.at += usize::from(is_next);
+        is_next
     }
 
+    #[cold]
     fn expected(&self, what: &str) -> Fault {
+        if self.at == self.text.len() {
+            return self.ended();
+        }
         self.wrong(&format!("expected {what} at byte {}", self.at))
     }
 
@@ -144,6 +208,7 @@ impl<'a> Cursor<'a> {
     }
 
     /// The words of the parser, which counts from the value's start.
+    #[cold]
     fn refused(&self, error: &serde_json::Error) -> Fault {
         let text = error.to_string();
         let text = text.rsplit_once(" at line ").map_or(text.as_str(), |(text, _)| text);
@@ -152,13 +217,21 @@ impl<'a> Cursor<'a> {
     }
 
     /// A fault of the text.
+    #[cold]
     pub(super) fn wrong(&self, problem: &str) -> Fault {
         invalid(format!("{}: {problem}", self.what))
     }
 }
 
+/// The message for a member that an object has twice.
+#[cold]
+pub(super) fn duplicate(member: &[u8]) -> String {
+    format!("duplicate field `{}`", member.escape_ascii())
+}
+
 #[cfg(test)]
 mod tests {
+    use proptest::{prelude::*, test_runner::RngSeed};
     use serde::de::IgnoredAny;
     use serde_json::value::RawValue;
 
@@ -171,7 +244,7 @@ mod tests {
         let walked = cursor.object(|cursor, name| {
             cursor.array(|cursor| {
                 let raw: &RawValue = cursor.value()?;
-                seen.push(format!("{name}={raw}"));
+                seen.push(format!("{}={raw}", name.escape_ascii()));
                 Ok(())
             })
         });
@@ -216,5 +289,79 @@ mod tests {
     fn depth_takes_no_stack() {
         let deep = "[".repeat(100_000) + &"]".repeat(100_000);
         assert!(Cursor::new(deep.as_bytes(), "no JSON").value::<IgnoredAny>().is_ok());
+    }
+
+    /// Up to `count` of these pieces, in any order.
+    fn joined(pieces: &'static [&'static [u8]], count: usize) -> impl Strategy<Value = Vec<u8>> {
+        prop::collection::vec(prop::sample::select(pieces), 0..=count).prop_map(|pieces| pieces.concat())
+    }
+
+    /// Strings, valid or nearly so.
+    fn strings() -> impl Strategy<Value = Vec<u8>> {
+        const PIECES: &[&[u8]] = &[
+            b"a",
+            b"name",
+            b" ",
+            b"~",
+            b"\x7f",
+            b"\x1f",
+            b"\n",
+            b"\"",
+            b"\\",
+            b"\\\"",
+            b"\\n",
+            b"\\u0062",
+            b"\\ud800",
+            b"\xc3\xbc",
+            b"\xc3",
+            b"\xff",
+        ];
+        let piece = prop_oneof![3 => joined(PIECES, 4), 1 => prop::collection::vec(any::<u8>(), 0..3)];
+        (" ?\"|[ 1n\\[]?", piece, "\"?")
+            .prop_map(|(before, text, after)| [before.as_bytes(), &text, after.as_bytes()].concat())
+    }
+
+    /// Arrays of whole numbers, valid or nearly so.
+    fn shapes() -> impl Strategy<Value = String> {
+        let dim = prop_oneof![
+            12 => "[ \n]?(0|[1-9][0-9]{0,9})[ \t]?",
+            1 => "|-0|-1|01|1\\.0|1e2|1 2|1x|null|\\[1\\]|922337203685477580[78]|1844674407370955161[56]",
+        ];
+        (prop_oneof![9 => " ?\\[ ?", 1 => ".?"], prop::collection::vec(dim, 0..11), "\\].?|\\]|.?")
+            .prop_map(|(before, dims, after)| format!("{before}{}{after}", dims.join(",")))
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 4_000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn string_has_the_value_end_and_error_that_serde_json_gives(text in strings()) {
+            let (mut ours, mut reference) = (Cursor::new(&text, ""), Cursor::new(&text, ""));
+            prop_assert_eq!(ours.string().map(Cow::into_owned), reference.value::<String>());
+            prop_assert_eq!(ours.at, reference.at);
+        }
+
+        #[test]
+        fn member_has_the_name_that_serde_json_gives(name in strings()) {
+            let text = [b"{", &name[..], b":1}"].concat();
+            let (mut cursor, mut names) = (Cursor::new(&text, ""), Vec::new());
+            let read = cursor.object(|cursor, name| {
+                names.push(name.to_vec());
+                cursor.value::<u8>().map(drop)
+            });
+            let reference = serde_json::from_slice::<std::collections::BTreeMap<String, u8>>(&text).ok();
+            prop_assert_eq!(
+                read.and_then(|()| cursor.end()).ok().map(|()| names),
+                reference.map(|object| object.into_keys().map(String::into_bytes).collect::<Vec<_>>())
+            );
+        }
+
+        #[test]
+        fn dims_are_those_that_serde_json_gives(text in shapes()) {
+            let (mut ours, mut reference) = (Cursor::new(text.as_bytes(), ""), Cursor::new(text.as_bytes(), ""));
+            let expected = reference.value::<Vec<i64>>().ok().and_then(|dims| crate::oip::dims_of(&dims).ok());
+            let end = if expected.is_some() { reference.at } else { 0 };
+            prop_assert_eq!((ours.dims(), ours.at), (expected, end));
+        }
     }
 }

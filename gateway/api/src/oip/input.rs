@@ -15,7 +15,11 @@ use lineside_wire::{
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::{check_name, cursor::Cursor, excerpt, invalid, json_data};
+use super::{
+    check_name,
+    cursor::{Cursor, duplicate},
+    excerpt, invalid, json_data,
+};
 
 /// With padding or without: both are in use.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -99,13 +103,14 @@ impl Inputs {
         }
         let mut draft = Draft::default();
         cursor.object(|cursor, member| self.member(&mut draft, member, cursor))?;
-        let name = draft.name.take().ok_or_else(|| self.about(&draft, "missing field `name`"))?;
-        check_name(&name)?;
+        let name = draft.name.as_deref().ok_or_else(|| self.missing(&draft, "name"))?;
+        check_name(name)?;
         if self.headers.iter().any(|header| header.name == name) {
-            return Err(invalid(format!("the input {:?} is there twice", excerpt(&name))));
+            return Err(invalid(format!("the input {:?} is there twice", excerpt(name))));
         }
-        draft.name = Some(name);
-        let (shape, datatype, bytes) = self.bytes(&mut draft)?;
+        let datatype = draft.datatype.ok_or_else(|| self.missing(&draft, "datatype"))?;
+        let shape = draft.shape.take().ok_or_else(|| self.missing(&draft, "shape"))?;
+        let bytes = self.bytes(&mut draft, &shape, datatype)?;
         shape.check(datatype, &bytes).map_err(|error| self.about(&draft, &error.to_string()))?;
         let shape = shape.dims().to_vec();
         let byte_length = bytes.len() as u64;
@@ -126,34 +131,35 @@ impl Inputs {
         }
     }
 
-    fn member<'a>(&self, draft: &mut Draft<'a>, member: &str, cursor: &mut Cursor<'a>) -> Result<(), Fault> {
+    fn member<'a>(&self, draft: &mut Draft<'a>, member: &[u8], cursor: &mut Cursor<'a>) -> Result<(), Fault> {
         let twice = match member {
-            "name" => draft.name.replace(cursor.value()?).is_some(),
-            "shape" => {
-                let dims: List<i64, RANK_MAX> = cursor.value()?;
-                let shape = dims_of(&dims.0)
-                    .and_then(|dims| Shape::new(dims).map_err(|error| error.to_string()))
-                    .map_err(|problem| self.about(draft, &problem))?;
+            b"name" => draft.name.replace(cursor.string()?.into_owned()).is_some(),
+            b"shape" => {
+                let dims = match cursor.dims() {
+                    Some(dims) => dims,
+                    None => dims_of(&cursor.value::<List<i64, RANK_MAX>>()?.0)
+                        .map_err(|problem| self.about(draft, &problem))?,
+                };
+                let shape = Shape::new(dims).map_err(|error| self.about(draft, &error.to_string()))?;
                 draft.shape.replace(shape).is_some()
             }
-            "datatype" => {
-                let datatype = cursor.value::<Text<'_>>()?.0.parse();
-                let datatype = datatype
-                    .map_err(|error: lineside_wire::InvalidTensor| self.about(draft, &error.to_string()))?;
+            b"datatype" => {
+                let datatype = cursor.string()?.parse::<Datatype>();
+                let datatype = datatype.map_err(|error| self.about(draft, &error.to_string()))?;
                 draft.datatype.replace(datatype).is_some()
             }
-            "encoding" => {
+            b"encoding" => {
                 let twice = draft.base64;
                 let encoding: Option<Text<'_>> = cursor.value()?;
                 let encoding = encoding.as_ref().map(|text| &*text.0);
                 draft.base64 = is_base64(encoding).map_err(|problem| self.about(draft, &problem))?;
                 twice
             }
-            "parameters" => {
+            b"parameters" => {
                 let parameters: Option<Named<InputParameters>> = cursor.value()?;
                 draft.parameters.replace(parameters.unwrap_or_default().0).is_some()
             }
-            "data" => {
+            b"data" => {
                 let twice = draft.data.is_some();
                 draft.data = self.data(draft, cursor)?;
                 twice
@@ -163,7 +169,7 @@ impl Inputs {
                 false
             }
         };
-        if twice { Err(self.about(draft, &format!("duplicate field `{member}`"))) } else { Ok(()) }
+        if twice { Err(self.about(draft, &duplicate(member))) } else { Ok(()) }
     }
 
     /// Reads the data, or passes over it where it is too early to know what it is.
@@ -201,38 +207,35 @@ impl Inputs {
     }
 
     /// The bytes of an input whose members are all known.
-    fn bytes(&mut self, draft: &mut Draft<'_>) -> Result<(Shape, Datatype, Bytes), Fault> {
+    fn bytes(&mut self, draft: &mut Draft<'_>, shape: &Shape, datatype: Datatype) -> Result<Bytes, Fault> {
         let parameters = draft.parameters.take().unwrap_or_default();
-        let missing = |field| self.about(draft, &format!("missing field `{field}`"));
-        let datatype = draft.datatype.ok_or_else(|| missing("datatype"))?;
-        let shape = draft.shape.clone().ok_or_else(|| missing("shape"))?;
         if let Some(region) = parameters.shared_memory_region {
             let regions = self.memory.as_ref().map_err(|why| self.about(draft, why))?;
             let size = parameters.shared_memory_byte_size;
-            let byte_size = size.ok_or_else(|| missing("parameters.shared_memory_byte_size"))?;
+            let byte_size = size.ok_or_else(|| self.missing(draft, "parameters.shared_memory_byte_size"))?;
             let place = Place { region, offset: parameters.shared_memory_offset.unwrap_or(0), byte_size };
             self.has_room(byte_size)?;
             let bytes = regions.read(&place)?;
             self.made += bytes.len();
-            return Ok((shape, datatype, bytes));
+            return Ok(bytes);
         }
         let bytes = match (parameters.binary_data_size, draft.data.take()) {
             (Some(_), Some(_)) => {
                 return Err(self.about(draft, "it has both data and binary_data_size: send one"));
             }
             (None, None) => return Err(self.about(draft, "it has neither data nor binary_data_size")),
-            (Some(size), None) => return Ok((shape, datatype, self.binary(draft, size)?)),
+            (Some(size), None) => return self.binary(draft, size),
             (None, Some(Data::Elements(_))) if draft.base64 => {
                 return Err(self.about(draft, "data is not base64: it is not a string"));
             }
             (None, Some(Data::Elements(bytes))) => bytes,
             (None, Some(Data::Unread(text))) if draft.base64 => self.base64(draft, text)?,
             (None, Some(Data::Unread(text))) => {
-                self.elements(draft, &shape, datatype, text.get().as_bytes())?.0
+                self.elements(draft, shape, datatype, text.get().as_bytes())?.0
             }
         };
         self.made += bytes.len();
-        Ok((shape, datatype, bytes.into()))
+        Ok(bytes.into())
     }
 
     /// The next binary tensor.
@@ -260,7 +263,13 @@ impl Inputs {
         BASE64.decode(text.0.as_bytes()).map_err(|error| wrong(&error.to_string()))
     }
 
+    #[cold]
+    fn missing(&self, draft: &Draft<'_>, field: &str) -> Fault {
+        self.about(draft, &format!("missing field `{field}`"))
+    }
+
     /// What is wrong with an input: by its name where that is known, else by its place.
+    #[cold]
     fn about(&self, draft: &Draft<'_>, problem: &str) -> Fault {
         invalid(match &draft.name {
             Some(name) => format!("input {:?}: {problem}", excerpt(name)),

@@ -33,6 +33,7 @@ pub const JSON_TIMES: usize = 3;
 const NAME_BYTES_MAX: usize = 256;
 
 /// Checks the name of a tensor.
+#[inline]
 pub fn check_name(name: &str) -> Result<(), Fault> {
     if name.is_empty() || name.len() > NAME_BYTES_MAX {
         let text =

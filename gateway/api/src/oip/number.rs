@@ -33,6 +33,7 @@ struct Written {
 
 /// The number that `text` begins with, as an FP32, and its length in bytes. `None` where there is no number of JSON, or
 /// none that FP32 reaches.
+#[inline(always)]
 pub(super) fn fp32(text: &[u8]) -> Option<(f32, NonZeroUsize)> {
     let written = written(text)?;
     let value = match written.near_fp32() {
@@ -44,6 +45,7 @@ pub(super) fn fp32(text: &[u8]) -> Option<(f32, NonZeroUsize)> {
 }
 
 /// The same as an FP64.
+#[inline(always)]
 pub(super) fn fp64(text: &[u8]) -> Option<(f64, NonZeroUsize)> {
     let written = written(text)?;
     let value: f64 = match written.approximate() {
@@ -60,6 +62,7 @@ pub(super) fn fp64(text: &[u8]) -> Option<(f64, NonZeroUsize)> {
 }
 
 /// The whole number that `text` begins with. `None` where it is none of this type, or written with a point or a power.
+#[inline]
 pub(super) fn whole<T: TryFrom<i64> + TryFrom<u64>>(text: &[u8]) -> Option<(T, NonZeroUsize)> {
     let negative = text.first() == Some(&b'-');
     let start = usize::from(negative);
@@ -80,10 +83,12 @@ pub(super) fn whole<T: TryFrom<i64> + TryFrom<u64>>(text: &[u8]) -> Option<(T, N
 }
 
 /// Whether these digits are a whole number of JSON: there are some, and a zero only stands alone.
+#[inline]
 fn is_whole(text: &[u8], start: usize, end: usize) -> bool {
     start < end && (end - start == 1 || text[start] != b'0')
 }
 
+#[inline(always)]
 fn written(text: &[u8]) -> Option<Written> {
     let negative = text.first() == Some(&b'-');
     let start = usize::from(negative);
@@ -120,6 +125,7 @@ fn written(text: &[u8]) -> Option<Written> {
 impl Written {
     /// The number without its sign, off by less than two units in the last place; exact where its digits are.
     #[expect(clippy::cast_precision_loss, reason = "this is what it is off by")]
+    #[inline]
     fn approximate(&self) -> Option<f64> {
         if self.count > DIGITS_MAX {
             return None;
@@ -131,6 +137,7 @@ impl Written {
 
     /// The nearest FP32 of the number without its sign, where it is known for sure.
     #[expect(clippy::cast_possible_truncation, reason = "to the nearest one")]
+    #[inline]
     fn near_fp32(&self) -> Option<f32> {
         /// The bits that an FP64 has more than an FP32.
         const MORE: u64 = (1 << 29) - 1;

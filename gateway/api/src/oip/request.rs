@@ -17,7 +17,7 @@ use serde_json::value::RawValue;
 
 use super::{
     NAME_BYTES_MAX, check_name,
-    cursor::Cursor,
+    cursor::{Cursor, duplicate},
     excerpt,
     input::{Beside, Inputs, is_base64},
     invalid,
@@ -172,14 +172,14 @@ fn envelope(mut cursor: Cursor<'_>, beside: Beside) -> Result<(Envelope<'_>, Inp
     let mut inputs = Inputs::new(beside);
     cursor.object(|cursor, member| {
         let twice = match member {
-            "model" => set(&mut envelope.model, cursor.value()?),
-            "version" => set(&mut envelope.version, cursor.value()?),
-            "id" => set(&mut envelope.id, cursor.value()?),
-            "encoding" => set(&mut envelope.encoding, cursor.value()?),
-            "parameters" => set(&mut envelope.parameters, cursor.value()?),
-            "outputs" => set(&mut envelope.outputs, cursor.value()?),
-            "inputs" if envelope.has_inputs => true,
-            "inputs" => {
+            b"model" => set(&mut envelope.model, cursor.value()?),
+            b"version" => set(&mut envelope.version, cursor.value()?),
+            b"id" => set(&mut envelope.id, cursor.value()?),
+            b"encoding" => set(&mut envelope.encoding, cursor.value()?),
+            b"parameters" => set(&mut envelope.parameters, cursor.value()?),
+            b"outputs" => set(&mut envelope.outputs, cursor.value()?),
+            b"inputs" if envelope.has_inputs => true,
+            b"inputs" => {
                 envelope.has_inputs = true;
                 cursor.array(|cursor| inputs.read(cursor))?;
                 false
@@ -189,7 +189,7 @@ fn envelope(mut cursor: Cursor<'_>, beside: Beside) -> Result<(Envelope<'_>, Inp
                 false
             }
         };
-        if twice { Err(cursor.wrong(&format!("duplicate field `{member}`"))) } else { Ok(()) }
+        if twice { Err(cursor.wrong(&duplicate(member))) } else { Ok(()) }
     })?;
     cursor.end()?;
     if envelope.has_inputs { Ok((envelope, inputs)) } else { Err(cursor.wrong("missing field `inputs`")) }
@@ -211,9 +211,11 @@ fn understand(
     let inputs = inputs.finish()?;
     let mut wants = Wants::default();
     let mut classification = BTreeMap::new();
-    let wanted = envelope.outputs.unwrap_or_default().0;
-    let outputs = outputs(wanted, memory, &mut wants, &mut classification)?;
-    let mut parameters = parameters(envelope.parameters.unwrap_or_default())?;
+    let outputs = match envelope.outputs {
+        Some(List(wanted)) => outputs(wanted, memory, &mut wants, &mut classification)?,
+        None => Vec::new(),
+    };
+    let mut parameters = envelope.parameters.map(parameters).transpose()?.unwrap_or_default();
     let binary = flag(&mut parameters, "binary_data_output")?;
     wants.form = form(Some(binary), envelope.encoding.as_deref()).map_err(invalid)?.unwrap_or_default();
     let Settings { timeout, priority, session, affinity } = Settings::take(&mut parameters)?;
@@ -292,8 +294,13 @@ pub(super) fn parameters(Object(raw): Object<'_, PARAMETERS_MAX>) -> Result<Para
     if raw.len() > PARAMETERS_MAX {
         return Err(invalid(format!("there are more than {PARAMETERS_MAX} parameters")));
     }
-    let named = |(name, value): (String, &RawValue)| Some((parameter(&name, value).transpose()?, name));
-    raw.into_iter().filter_map(named).map(|(parameter, name)| Ok((name, parameter?))).collect()
+    let mut parameters = Parameters::new();
+    for (name, value) in raw {
+        if let Some(value) = parameter(&name, value)? {
+            parameters.insert(name, value);
+        }
+    }
+    Ok(parameters)
 }
 
 /// The value of a parameter. `None` where it is null: what is made from a schema writes every field, also those that
@@ -325,7 +332,7 @@ fn whole(parameters: &mut Parameters, name: &str) -> Result<Option<u64>, Fault> 
 }
 
 /// What parameters say of the call itself.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Settings {
     pub timeout: Option<Duration>,
     pub priority: u8,
@@ -336,6 +343,9 @@ pub struct Settings {
 impl Settings {
     /// Reads them; those that only the gateway needs are taken out.
     pub fn take(parameters: &mut Parameters) -> Result<Self, Fault> {
+        if parameters.is_empty() {
+            return Ok(Self::default());
+        }
         let timeout = whole(parameters, "timeout")?.filter(|us| *us != 0).map(Duration::from_micros);
         let priority = whole(parameters, "priority")?.unwrap_or(0);
         for name in ["sequence_start", "sequence_end", "sequence_state"] {
