@@ -5,8 +5,8 @@ use bytes::Bytes;
 use lineside_client::InferReply;
 use lineside_gateway_core::errors::broken_answer;
 use lineside_wire::{
-    Datatype, Executed, Fault, FaultCode, ModelVersion, NodeId, Parameters, Tensor, TensorHeader,
-    bytes_elements, split_tensors,
+    Datatype, Executed, Fault, FaultCode, InferResult, ModelVersion, NodeId, Parameters, Tensor,
+    TensorHeader, bytes_elements, split_tensors,
 };
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer, ser::Error as _};
@@ -24,7 +24,8 @@ pub struct InferAnswer {
 }
 
 /// The JSON of an answer.
-#[derive(Serialize, JsonSchema)]
+#[derive(JsonSchema)]
+#[cfg_attr(test, derive(Serialize))]
 pub struct InferResponse<'a> {
     /// Which model ran.
     model_name: &'a str,
@@ -40,7 +41,43 @@ pub struct InferResponse<'a> {
     outputs: Vec<Output<'a>>,
 }
 
-#[derive(Serialize, JsonSchema)]
+impl<'a> InferResponse<'a> {
+    fn new(result: &'a InferResult, id: Option<&'a str>, tensors: &'a [Tensor], wants: &'a Wants) -> Self {
+        Self {
+            model_name: result.model.as_str(),
+            model_version: result.version,
+            id,
+            parameters: &result.parameters,
+            outputs: tensors.iter().map(|tensor| Output::new(tensor, wants)).collect(),
+        }
+    }
+
+    /// Writes what a derived `Serialize` would. That one escapes every field's name anew, which takes longer than the
+    /// values of a small response.
+    fn write(&self, json: &mut Vec<u8>) -> serde_json::Result<()> {
+        put(json, r#"{"model_name":"#, self.model_name)?;
+        put(json, r#","model_version":""#, &self.model_version.0)?;
+        json.push(b'"');
+        if let Some(id) = self.id {
+            put(json, r#","id":"#, id)?;
+        }
+        if !self.parameters.is_empty() {
+            put(json, r#","parameters":"#, self.parameters)?;
+        }
+        json.extend_from_slice(br#","outputs":["#);
+        for (index, output) in self.outputs.iter().enumerate() {
+            if index > 0 {
+                json.push(b',');
+            }
+            output.write(json)?;
+        }
+        json.extend_from_slice(b"]}");
+        Ok(())
+    }
+}
+
+#[derive(JsonSchema)]
+#[cfg_attr(test, derive(Serialize))]
 #[schemars(rename = "ResponseOutput")]
 struct Output<'a> {
     /// The model's name for it.
@@ -80,6 +117,31 @@ impl<'a> Output<'a> {
         let shape = tensor.shape.dims();
         Self { name, datatype, shape, parameters, encoding, data }
     }
+
+    fn write(&self, json: &mut Vec<u8>) -> serde_json::Result<()> {
+        put(json, r#"{"name":"#, self.name)?;
+        json.extend_from_slice(br#","datatype":""#);
+        json.extend_from_slice(self.datatype.as_str().as_bytes());
+        put(json, r#"","shape":"#, self.shape)?;
+        if let Some(parameters) = &self.parameters {
+            put(json, r#","parameters":"#, parameters)?;
+        }
+        if let Some(encoding) = self.encoding {
+            put(json, r#","encoding":"#, encoding)?;
+        }
+        if let Some(data) = &self.data {
+            put(json, r#","data":"#, data)?;
+        }
+        json.push(b'}');
+        Ok(())
+    }
+}
+
+/// Appends `literal` as it is, and then `value` as JSON.
+#[inline]
+fn put<T: Serialize + ?Sized>(json: &mut Vec<u8>, literal: &str, value: &T) -> serde_json::Result<()> {
+    json.extend_from_slice(literal.as_bytes());
+    serde_json::to_writer(json, value)
 }
 
 /// Where the elements are that are not in the JSON.
@@ -106,8 +168,9 @@ enum Elsewhere<'a> {
 /// # Errors
 /// The node's answer is broken, or holds what JSON cannot and the client did not ask for binary.
 pub fn write(reply: InferReply, id: Option<&str>, wants: &Wants) -> Result<InferAnswer, Fault> {
-    let InferReply { result, payload, report } = reply;
-    let tensors = tensors(result.outputs, &payload, report.node)?;
+    let InferReply { mut result, payload, report } = reply;
+    let tensors = tensors(std::mem::take(&mut result.outputs), &payload, report.node)?;
+    let mut binary = Vec::new();
     let mut room = 256 + 128 * tensors.len();
     for tensor in &tensors {
         room += match wants.form(&tensor.name) {
@@ -116,7 +179,10 @@ pub fn write(reply: InferReply, id: Option<&str>, wants: &Wants) -> Result<Infer
                 3 * tensor.bytes.len()
             }
             Form::Base64 => tensor.bytes.len() / 3 * 4 + 4,
-            Form::Binary => 0,
+            Form::Binary => {
+                binary.push(tensor.bytes.clone());
+                0
+            }
             Form::Memory => {
                 let there = wants.destination(&tensor.name);
                 there.map_or(Ok(()), |there| there.write(&tensor.name, &tensor.bytes))?;
@@ -124,16 +190,8 @@ pub fn write(reply: InferReply, id: Option<&str>, wants: &Wants) -> Result<Infer
             }
         };
     }
-    let body = InferResponse {
-        model_name: result.model.as_str(),
-        model_version: result.version,
-        id,
-        parameters: &result.parameters,
-        outputs: tensors.iter().map(|tensor| Output::new(tensor, wants)).collect(),
-    };
-    let json = to_json(&body, room)?;
-    let is_binary = |tensor: &&Tensor| wants.form(&tensor.name) == Form::Binary;
-    let binary: Vec<Bytes> = tensors.iter().filter(is_binary).map(|tensor| tensor.bytes.clone()).collect();
+    let mut json = Vec::with_capacity(room);
+    InferResponse::new(&result, id, &tensors, wants).write(&mut json).map_err(|error| not_json(&error))?;
     let is_binary = !binary.is_empty();
     Ok(InferAnswer { json, binary, is_binary })
 }
@@ -149,10 +207,12 @@ pub(super) fn tensors(
 
 pub(super) fn to_json<T: Serialize>(body: &T, room: usize) -> Result<Vec<u8>, Fault> {
     let mut json = Vec::with_capacity(room);
-    serde_json::to_writer(&mut json, body).map_err(|error| {
-        Fault::new(FaultCode::Internal, format!("the response cannot be encoded as JSON: {error}"))
-    })?;
+    serde_json::to_writer(&mut json, body).map_err(|error| not_json(&error))?;
     Ok(json)
+}
+
+fn not_json(error: &serde_json::Error) -> Fault {
+    Fault::new(FaultCode::Internal, format!("the response cannot be encoded as JSON: {error}"))
 }
 
 /// How an output is got that JSON cannot hold.
@@ -239,6 +299,60 @@ impl Serialize for Data<'_> {
                 let texts = texts.map_err(S::Error::custom)?;
                 if only { texts.first().serialize(serializer) } else { serializer.collect_seq(texts) }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::{Parameter, bytes_tensor};
+    use proptest::{prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    /// Texts, many of which need escaping.
+    const TEXT: &str = "[a-c\"\\\\\n\u{1}ü]{0,5}";
+
+    /// A tensor that JSON can hold, and the form that it is wanted in.
+    fn output() -> impl Strategy<Value = (Tensor, Form)> {
+        let datatypes =
+            vec![Datatype::Bool, Datatype::Uint8, Datatype::Int64, Datatype::Fp32, Datatype::Bytes];
+        let forms = vec![Form::Json, Form::Binary, Form::Base64, Form::Memory];
+        (
+            TEXT,
+            prop::sample::select(datatypes),
+            prop::collection::vec(0..3_u64, 0..3),
+            prop::sample::select(forms),
+        )
+            .prop_map(|(name, datatype, dims, form)| {
+                let elements = usize::try_from(dims.iter().product::<u64>()).unwrap();
+                let bytes = match datatype.width() {
+                    Some(width) => vec![1; elements * width],
+                    None => bytes_tensor(vec![name.as_bytes(); elements]).unwrap(),
+                };
+                (Tensor::new(name, datatype, dims, bytes.into()).unwrap(), form)
+            })
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn response_is_byte_for_byte_what_serde_json_writes(
+            version in any::<u64>(),
+            id in prop::option::of(TEXT),
+            parameters in prop::collection::btree_map(TEXT, TEXT.prop_map(Parameter::Text), 0..3),
+            outputs in prop::collection::vec(output(), 0..4),
+        ) {
+            let model = "add".parse().unwrap();
+            let result = InferResult { model, version: ModelVersion(version), outputs: Vec::new(), parameters };
+            let by_name = outputs.iter().map(|(tensor, form)| (tensor.name.clone(), *form)).collect();
+            let wants = Wants { by_name, ..Wants::default() };
+            let tensors: Vec<_> = outputs.into_iter().map(|(tensor, _)| tensor).collect();
+            let response = InferResponse::new(&result, id.as_deref(), &tensors, &wants);
+            let mut json = Vec::new();
+            response.write(&mut json).unwrap();
+            prop_assert_eq!(String::from_utf8(json).unwrap(), serde_json::to_string(&response).unwrap());
         }
     }
 }
