@@ -9,7 +9,7 @@ use lineside_gateway_core::{
     encoding,
     errors::{Rejection, unknown_model},
     headers,
-    inference::{Inference, Inferred},
+    inference::Inferred,
     models,
     request_context::RequestContext,
     response::{HttpResponse, event},
@@ -35,21 +35,52 @@ enum Form {
 }
 
 impl Form {
-    /// Whether no tensor is written as text.
-    fn is_binary(&self) -> bool {
-        matches!(self, Self::Tensors(wants) if wants.form == oip::Form::Binary && wants.by_name.is_empty())
+    /// Estimates the bytes of JSON that a reply takes in this form.
+    fn json_bytes(&self, reply: &InferReply) -> usize {
+        match self {
+            Self::Tensors(wants) if wants.form == oip::Form::Binary && wants.by_name.is_empty() => 0,
+            _ => reply.payload.len().saturating_mul(oip::JSON_TIMES),
+        }
     }
 }
 
 /// Answers a request for an inference.
+///
+/// A small request enters no further `async fn` to be decoded or encoded: each would copy the call or its response
+/// several times, and enlarge this future. For the same reason the rare branches are boxed.
 pub async fn answer(mut ctx: RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
     let (body, mut room) = ctx.body().await?;
     // Before decoding, which may wait for the worker pool.
     let _permit = ctx.enter()?;
-    let request = read(&ctx, target, body, &mut room).await?;
+    let request = match headers::json_length(&ctx.head.headers, body.len())? {
+        Some(0) => Box::pin(read_raw(&ctx, target, body)).await?,
+        json_length => {
+            let json_bytes = json_length.unwrap_or(body.len());
+            let body = Body::new(&ctx, target, body, json_length)?;
+            let parsed = if worker_pool::is_large(json_bytes) {
+                Box::pin(body.parse_in_pool(&mut room)).await
+            } else {
+                body.parse(&mut room)
+            };
+            parsed.map_err(|fault| reject_body(&ctx, target, fault))?
+        }
+    };
     let mut inference = ctx.into_inference()?;
     inference.envelope.has_permit = true;
-    run(inference, request, Form::Tensors, room).await
+    room.grow(request.made)?;
+    let (request, id, wants) = request.into_parts();
+    let outcome = inference.infer(request).await;
+    // The request is no longer held, so the answer may take its room.
+    drop(room);
+    let inferred = outcome?;
+    let form = Form::Tensors(wants);
+    let json_bytes = form.json_bytes(&inferred.reply);
+    let encode = move || respond(inferred, id.as_deref(), &form);
+    if worker_pool::is_large(json_bytes) {
+        Box::pin(worker_pool::run(json_bytes, encode)).await
+    } else {
+        encode()
+    }
 }
 
 /// The same for one whose body is an object with the inputs as its fields, and whose answer is the same: as one event of
@@ -59,7 +90,7 @@ pub async fn generate(
     target: &Target<'_>,
     is_stream: bool,
 ) -> Result<HttpResponse, Rejection> {
-    let (body, room) = ctx.json().await?;
+    let (body, mut room) = ctx.json().await?;
     let models = ctx.described(target).await;
     let model = models::find(&models, &target.model, target.version.as_deref())?;
     if model.engine.as_ref().is_some_and(|engine| engine.text.is_some()) {
@@ -75,31 +106,25 @@ pub async fn generate(
     let request =
         oip::parse_generate(&body, model, version).map_err(|fault| encoding::or_encoding(&body, fault))?;
     drop((models, body));
-    run(ctx.inference()?, request, |_| if is_stream { Form::Event } else { Form::Object }, room).await
+    let inference = ctx.inference()?;
+    room.grow(request.made)?;
+    let (request, id, _) = request.into_parts();
+    let outcome = inference.infer(request).await;
+    drop(room);
+    let inferred = outcome?;
+    let form = if is_stream { Form::Event } else { Form::Object };
+    let json_bytes = form.json_bytes(&inferred.reply);
+    worker_pool::run(json_bytes, move || respond(inferred, id.as_deref(), &form)).await
 }
 
-/// Runs a decoded request whose body is covered by `room`, and encodes the response.
-async fn run(
-    inference: Inference<'_>,
-    request: InferRequest,
-    form: impl FnOnce(Wants) -> Form,
-    mut room: Reservation,
-) -> Result<HttpResponse, Rejection> {
-    room.grow(request.made)?;
-    let (request, id, wants) = request.into_parts();
-    let form = form(wants);
-    let outcome = inference.infer(request).await;
-    // The request is no longer held, so the answer may take its room.
-    drop(room);
-    let Inferred { reply, mut room, flight } = outcome?;
-    let node = reply.report.node;
-    let attempts = reply.report.attempts;
-    let json_bytes = if form.is_binary() { 0 } else { reply.payload.len().saturating_mul(oip::JSON_TIMES) };
-
-    let write = move || (written(reply, id.as_deref(), &form, &mut room), room);
-    let (written, room) = worker_pool::run(json_bytes, write).await;
-    let answer = written.map_err(|fault| Rejection::from(fault).by_node(node, attempts))?;
-    Ok(answer.holding(room).by(flight))
+/// Encodes the response, which holds its memory reservation until it is sent.
+fn respond(inferred: Inferred, id: Option<&str>, form: &Form) -> Result<HttpResponse, Rejection> {
+    let Inferred { reply, mut room, flight } = inferred;
+    let (node, attempts) = (reply.report.node, reply.report.attempts);
+    match written(reply, id, form, &mut room) {
+        Ok(response) => Ok(response.holding(room).by(flight)),
+        Err(fault) => Err(Rejection::from(fault).by_node(node, attempts)),
+    }
 }
 
 /// The answer in its form. What was written has room.
@@ -125,46 +150,69 @@ fn written(
     Ok(HttpResponse { json_length, compress: true, ..answer })
 }
 
-async fn read(
+/// Reads a body that is one tensor without JSON.
+async fn read_raw(
     ctx: &RequestContext<'_>,
     target: &Target<'_>,
-    mut body: Bytes,
-    room: &mut Reservation,
+    body: Bytes,
 ) -> Result<InferRequest, Rejection> {
-    let json_length = headers::json_length(&ctx.head.headers, body.len())?;
-    if json_length == Some(0) {
-        let models = ctx.described(target).await;
-        let model = models::find(&models, &target.model, target.version.as_deref())?;
-        let mut request = oip::raw_request(model, &body)?;
-        // The version is left to the nodes unless the client named one: the list may be a moment old.
-        request.params.version = target.version.is_some().then_some(model.version);
-        return Ok(request);
+    let models = ctx.described(target).await;
+    let model = models::find(&models, &target.model, target.version.as_deref())?;
+    let mut request = oip::raw_request(model, &body)?;
+    // The version is left to the nodes unless the client named one: the list may be a moment old.
+    request.params.version = target.version.is_some().then_some(model.version);
+    Ok(request)
+}
+
+/// A body that begins with JSON, and all that is needed to parse it on any thread.
+struct Body {
+    json: Bytes,
+    beside: Beside,
+    model: ModelName,
+    version: Option<ModelVersion>,
+}
+
+impl Body {
+    fn new(
+        ctx: &RequestContext<'_>,
+        target: &Target<'_>,
+        mut body: Bytes,
+        json_length: Option<usize>,
+    ) -> Result<Self, Fault> {
+        // What cannot be a name names nothing that exists.
+        let unknown = || unknown_model(&target.model, target.version.as_deref());
+        let model = target.model.parse().map_err(|_| unknown())?;
+        let version = target.version.as_ref().map(|version| version.parse());
+        let version = version.transpose().map_err(|_| unknown())?;
+        let (json, binary) = match json_length {
+            Some(length) => (body.split_to(length), detached(body)),
+            None => (body, Bytes::new()),
+        };
+        Ok(Self { json, beside: Beside { binary, memory: ctx.shared_memory() }, model, version })
     }
-    // What cannot be a name names nothing that exists.
-    let unknown = || unknown_model(&target.model, target.version.as_deref());
-    let model: ModelName = target.model.parse().map_err(|_| unknown())?;
-    let version = target.version.as_ref().map(|version| version.parse::<ModelVersion>());
-    let version = version.transpose().map_err(|_| unknown())?;
-    let json = match json_length {
-        Some(length) => body.split_to(length),
-        None => std::mem::take(&mut body),
-    };
-    let json_bytes = json.len();
-    let beside = Beside { binary: detached(body), memory: ctx.shared_memory() };
-    let mut own_room = room.split();
-    let parse = move || {
-        let parsed = encoding::utf8(json, &mut own_room).map(|json| {
-            let request = oip::parse(&json, beside, model, version);
-            (request, json)
-        });
-        (parsed, own_room)
-    };
-    let (parsed, own_room) = worker_pool::run(json_bytes, parse).await;
-    room.join(own_room);
-    let (request, json) = parsed?;
-    if request.is_err() {
-        // As Triton has it: whether there is such a model comes before what is wrong with the body.
-        models::find(&ctx.gateway.models(), &target.model, target.version.as_deref())?;
+
+    fn parse(self, room: &mut Reservation) -> Result<InferRequest, Fault> {
+        let json = encoding::utf8(self.json, room)?;
+        oip::parse(&json, self.beside, self.model, self.version)
+            .map_err(|fault| encoding::or_encoding(&json, fault))
     }
-    Ok(request.map_err(|fault| encoding::or_encoding(&json, fault))?)
+
+    async fn parse_in_pool(self, room: &mut Reservation) -> Result<InferRequest, Fault> {
+        // The work goes on if the request is cancelled, so it owns the reservation meanwhile.
+        let mut own_room = room.split();
+        let json_bytes = self.json.len();
+        let (parsed, own_room) =
+            worker_pool::run(json_bytes, move || (self.parse(&mut own_room), own_room)).await;
+        room.join(own_room);
+        parsed
+    }
+}
+
+/// As Triton has it: whether there is such a model comes before what is wrong with the body.
+#[cold]
+fn reject_body(ctx: &RequestContext<'_>, target: &Target<'_>, fault: Fault) -> Rejection {
+    match models::find(&ctx.gateway.models(), &target.model, target.version.as_deref()) {
+        Ok(_) => fault.into(),
+        Err(unknown) => unknown.into(),
+    }
 }
