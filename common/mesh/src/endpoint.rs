@@ -6,7 +6,7 @@ use lineside_certs::{
     Clock, Credentials, Identity, JoinCertificates, Joining, client_config_by, server_config_by,
 };
 use quinn::{
-    Endpoint, EndpointConfig, TokioRuntime,
+    Endpoint, EndpointConfig,
     crypto::rustls::{QuicClientConfig, QuicServerConfig},
 };
 use quinn_proto::{ConnectionIdGenerator as _, HashedConnectionIdGenerator, RandomConnectionIdGenerator};
@@ -18,6 +18,7 @@ use crate::{
         ALPN, INCOMING_BYTES_MAX, INCOMING_BYTES_TOTAL_MAX, INCOMING_MAX, LONG_PACKETS_ID_BYTES, MTU_MAX,
         SOCKET_BUFFER_BYTES,
     },
+    runtime::Runtime,
 };
 
 /// A bound UDP socket with the buffers that bulk transfers need.
@@ -68,7 +69,7 @@ pub(crate) fn open(
     // What we take in one packet; how long they are is the sender's affair.
     endpoint_config.max_udp_payload_size(MTU_MAX).map_err(|error| BindError::Settings(error.to_string()))?;
     endpoint_config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(cid_key)));
-    Endpoint::new(endpoint_config, server, socket, Arc::new(TokioRuntime))
+    Endpoint::new(endpoint_config, server, socket, Arc::new(Runtime))
         .map_err(|source| BindError::Listen { address, source })
 }
 

@@ -43,11 +43,13 @@ mod origin;
 mod pace;
 mod peer;
 mod port_probe;
+mod runtime;
 mod second_endpoint;
 mod serve;
 mod service;
 mod settings;
 mod shared;
+mod socket;
 mod standing;
 mod table;
 #[cfg(feature = "testing")]

@@ -1,15 +1,15 @@
 //! Keeps a timer that is due soon while there is much to do.
 //!
 //! For a timer that is due before all others, tokio wakes its own thread: a system call to write, and another look at the
-//! sockets. Nearly every call sets one, since its packets are to be acknowledged within some 25 ms. Where another timer is due
-//! before that, both are spared.
+//! sockets. Nearly every call sets one, for its deadline or to notice a stall. Where another timer is due before that, both
+//! are spared.
 
 use std::time::Duration;
 
 use tokio::{runtime::Handle, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-/// How soon the timer is due while there is much to do: before the time for an acknowledgement is up.
+/// How soon the timer is due while there is much to do: before the timers of calls and connections.
 const BUSY: Duration = Duration::from_millis(10);
 
 /// The same while there is little, and how long it takes to notice that this has changed.

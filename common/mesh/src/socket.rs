@@ -1,0 +1,190 @@
+//! The UDP socket as quinn uses it, with half of the system calls that its own adapter for tokio makes.
+//!
+//! That one reads until a read fails, and is registered for writability all the time, so that `epoll_wait` returns once more
+//! after every datagram that is sent.
+
+use std::{
+    io::{self, ErrorKind, IoSliceMut},
+    net::{SocketAddr, UdpSocket},
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, ready},
+};
+
+use quinn::{
+    AsyncUdpSocket, UdpPoller,
+    udp::{RecvMeta, Transmit, UdpSocketState},
+};
+use tokio::io::{Interest, unix::AsyncFd};
+
+/// Datagrams, or batches of coalesced ones, that one read takes. Each costs the set-up of a header, whether it comes or not.
+const READ_BATCH_MAX: usize = 8;
+
+/// A socket that is registered for reading alone.
+#[derive(Debug)]
+pub(crate) struct Socket {
+    io: AsyncFd<UdpSocket>,
+    state: UdpSocketState,
+    /// Whether the last send found the kernel's buffer full.
+    is_full: AtomicBool,
+}
+
+impl Socket {
+    pub(crate) fn new(socket: UdpSocket) -> io::Result<Self> {
+        let state = UdpSocketState::new((&socket).into())?;
+        Ok(Self { io: register(socket, Interest::READABLE)?, state, is_full: AtomicBool::new(false) })
+    }
+}
+
+#[expect(
+    deprecated,
+    reason = "unsound only for a type that does not own its descriptor; its successor is unsafe"
+)]
+fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
+    AsyncFd::with_interest(socket, interest)
+}
+
+impl AsyncUdpSocket for Socket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(WritePoller { socket: self, waiting: None })
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        // Every other error is logged there, and counts as a lost packet.
+        let sent = self.state.send(self.io.get_ref().into(), transmit);
+        self.is_full.store(sent.is_err(), Ordering::Relaxed);
+        sent
+    }
+
+    fn poll_recv(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        meta: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let batch = buffers.len().min(READ_BATCH_MAX);
+        loop {
+            let mut readable = ready!(self.io.poll_read_ready(context))?;
+            match self.state.recv(self.io.get_ref().into(), &mut buffers[..batch], meta) {
+                Ok(count) => {
+                    // A batch ends early only where the queue is empty, and the next datagram is a new event.
+                    if count < batch {
+                        readable.clear_ready();
+                    }
+                    return Poll::Ready(Ok(count));
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => readable.clear_ready(),
+                // Such an error concerns one datagram. Returned, it would end the endpoint.
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.io.get_ref().local_addr()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.state.max_gso_segments()
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        self.state.gro_segments()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.state.may_fragment()
+    }
+}
+
+/// Lets one connection wait for room in the socket's buffer.
+#[derive(Debug)]
+struct WritePoller {
+    socket: Arc<Socket>,
+    /// A duplicate of the socket, registered for writing while the connection waits.
+    waiting: Option<AsyncFd<UdpSocket>>,
+}
+
+impl UdpPoller for WritePoller {
+    fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.waiting.is_none() && self.socket.is_full.swap(false, Ordering::Relaxed) {
+            let duplicate = self.socket.io.get_ref().try_clone();
+            self.waiting = duplicate.and_then(|socket| register(socket, Interest::WRITABLE)).ok();
+            if self.waiting.is_none() {
+                // Out of descriptors. An error would end the connection, so it tries again after the other tasks.
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+        }
+        if let Some(waiting) = &self.waiting {
+            ready!(waiting.poll_write_ready(context))?.retain_ready();
+            self.waiting = None;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::poll_fn, task::Waker, time::Duration};
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(20);
+
+    fn bound() -> Arc<Socket> {
+        Arc::new(Socket::new(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap())
+    }
+
+    /// The first byte of each datagram of one read.
+    async fn read(socket: &Socket) -> Vec<u8> {
+        let mut bytes = [[0; 8]; 2 * READ_BATCH_MAX];
+        let mut buffers = bytes.each_mut().map(|bytes| IoSliceMut::new(bytes));
+        let mut meta = [RecvMeta::default(); 2 * READ_BATCH_MAX];
+        let count = poll_fn(|context| socket.poll_recv(context, &mut buffers, &mut meta));
+        let count = timeout(PATIENCE, count).await.expect("a datagram was left in the queue").unwrap();
+        buffers[..count].iter().map(|buffer| buffer[0]).collect()
+    }
+
+    #[tokio::test]
+    async fn bursts_of_every_length_are_read_completely() {
+        let (from, to) = (bound(), bound());
+        let destination = to.local_addr().unwrap();
+        for length in 1..=3 * READ_BATCH_MAX {
+            let burst: Vec<u8> = (0..).take(length).collect();
+            for contents in burst.chunks(1) {
+                let transmit =
+                    Transmit { destination, ecn: None, contents, segment_size: None, src_ip: None };
+                from.try_send(&transmit).unwrap();
+            }
+            let mut received = Vec::new();
+            while received.len() < length {
+                received.extend(read(&to).await);
+            }
+            received.sort_unstable();
+            assert_eq!(received, burst);
+        }
+    }
+
+    #[tokio::test]
+    async fn each_connection_that_found_the_buffer_full_waits_for_room() {
+        let socket = bound();
+        let mut context = Context::from_waker(Waker::noop());
+        let mut pollers = [(); 2].map(|()| Arc::clone(&socket).create_io_poller());
+        for poller in &mut pollers {
+            assert!(poller.as_mut().poll_writable(&mut context).is_ready());
+            // Loopback frees a datagram at once, so its buffer is never really full.
+            socket.is_full.store(true, Ordering::Relaxed);
+            assert!(poller.as_mut().poll_writable(&mut context).is_pending());
+        }
+        for poller in &mut pollers {
+            let writable = poll_fn(|context| poller.as_mut().poll_writable(context));
+            timeout(PATIENCE, writable).await.expect("there is room").unwrap();
+        }
+    }
+}
