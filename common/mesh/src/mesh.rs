@@ -195,8 +195,9 @@ impl Mesh {
         call: Outbound<P>,
     ) -> Result<Reply, CallFailure> {
         let is_large = SHARED_STREAM_BYTES_MAX < call.payload.length();
+        // What small calls do not need is boxed, here and below: callers move this future, and pay for its size.
         let peer = if is_large && self.0.around.config.large_apart {
-            self.peer_for_large(to).await?
+            Box::pin(self.peer_for_large(to)).await?
         } else {
             self.peer(to).await?
         };
@@ -284,7 +285,7 @@ impl Mesh {
     async fn peer(&self, to: Destination) -> Result<Arc<Peer>, CallFailure> {
         match self.0.table.find(to.node) {
             Some(peer) => Ok(peer),
-            None => Inner::connect(&self.0, to.address, Some(to.node))
+            None => Box::pin(Inner::connect(&self.0, to.address, Some(to.node)))
                 .await
                 .map_err(|error| CallFailure::Unreachable { node: to.node, error }),
         }

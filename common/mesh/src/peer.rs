@@ -24,11 +24,11 @@ use crate::{
     connect::shown,
     defect,
     error::{CloseCode, close_of},
-    frames::{FrameReader, oversize, write_frames},
+    frames::{FrameReader, oversize, write_frame},
     items::Items,
     port_probe::{self, Gone},
     serve::ServeContext,
-    shared::{self, BrokenCall, SharedStream},
+    shared::{BrokenCall, SharedStream},
     standing::{Due, Standing},
 };
 
@@ -90,6 +90,15 @@ impl Drop for OpenTunnel {
     }
 }
 
+/// Ends the calls on the shared stream when nothing runs the connection any more: after a panic, or with its runtime.
+struct FailCallsOnDrop(Arc<Peer>);
+
+impl Drop for FailCallsOnDrop {
+    fn drop(&mut self) {
+        self.0.shared.fail("the connection ended");
+    }
+}
+
 /// What a connection needs of its process.
 #[derive(Clone)]
 pub(crate) struct PeerContext {
@@ -122,13 +131,12 @@ impl Peer {
         let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
         connection.set_receive_window(VarInt::from_u32(CONNECTION_WINDOW));
         let (send, recv) = connection.open_bi().await?;
-        let (shared, requests, pending) = SharedStream::new();
         let peer = Arc::new(Self {
             identity,
             connection: connection.clone(),
             remote,
             config: Arc::clone(&around.config),
-            shared,
+            shared: SharedStream::new(send),
             greeting: OnceLock::new(),
             retired: AtomicBool::new(false),
             deserted: AtomicBool::new(false),
@@ -138,12 +146,13 @@ impl Peer {
         let answers = FrameReader::new(recv, around.config.limits, around.config.timing.progress);
         let presence = Arc::clone(&around.presence);
         let of = Arc::clone(&peer);
+        let fail_calls = FailCallsOnDrop(Arc::clone(&peer));
         let run = async move {
+            let _fail_calls = fail_calls;
             let mut tasks = JoinSet::new();
-            let writing = Arc::clone(&pending);
-            let reading = Arc::clone(&pending);
-            tasks.spawn(until_broken(connection.clone(), shared::write(send, requests, writing)));
-            tasks.spawn(until_broken(connection.clone(), shared::read(answers, reading)));
+            let (writing, reading) = (Arc::clone(&of), Arc::clone(&of));
+            tasks.spawn(async move { writing.until_broken(writing.shared.write_backlog()).await });
+            tasks.spawn(async move { reading.until_broken(reading.shared.read(answers)).await });
             let reason = tokio::select! {
                 reason = run(&connection, &mut tasks, serving, presence) => reason,
                 gone = port_probe::until_gone(&connection, of.is_quiet(), || of.listens()) => {
@@ -153,7 +162,7 @@ impl Peer {
                     };
                     debug!(peer = %of.identity.node, %remote, why, "the peer is gone");
                     of.deserted.store(gone == Gone::PortClosed, Ordering::Release);
-                    pending.fail(why);
+                    of.shared.fail(why);
                     connection.close(VarInt::from(CloseCode::Deserted), b"nobody listens");
                     connection.closed().await
                 }
@@ -169,10 +178,20 @@ impl Peer {
                 }
             };
             tasks.shutdown().await;
-            pending.fail(&reason.to_string());
+            of.shared.fail(&reason.to_string());
             reason
         };
         Ok((peer, run))
+    }
+
+    /// Runs one half of the shared stream. It has no end but a break, and nothing would ever mend it: the connection is
+    /// closed, so that the next call dials anew in the place of failing like all before it.
+    async fn until_broken(&self, half: impl Future<Output = ()>) {
+        half.await;
+        // The end of the connection breaks its streams too; closing it again would write over the reason.
+        if self.is_open() {
+            self.connection.close(VarInt::from(CloseCode::ProtocolError), b"the shared stream broke");
+        }
     }
 
     /// What serves the peer's calls on this connection.
@@ -292,10 +311,17 @@ impl Peer {
     }
 
     /// Makes one call: on the shared stream when it is small, else on its own. Dropped, it cancels the call.
-    pub(crate) async fn call<P: serde::Serialize>(&self, call: Outbound<P>) -> Result<Reply, CallFailure> {
-        let _open = OpenCall::begin(&self.open_calls);
+    pub(crate) fn call<P: serde::Serialize>(
+        &self,
+        call: Outbound<P>,
+    ) -> impl Future<Output = Result<Reply, CallFailure>> {
+        // Encoded at once, so that the future holds the frame and not also the call.
         let id = self.shared.next_id();
-        let frame = call.frame(id);
+        self.request(id, call.frame(id))
+    }
+
+    async fn request(&self, id: RequestId, frame: lineside_wire::EncodedFrame) -> Result<Reply, CallFailure> {
+        let _open = OpenCall::begin(&self.open_calls);
         let node = self.identity.node;
         if let Some(fault) = oversize(&frame, &self.config.limits) {
             return Err(CallFailure::Fault { node, fault, report: None });
@@ -303,7 +329,7 @@ impl Peer {
         let answer = if frame.len() <= SHARED_STREAM_BYTES_MAX {
             self.shared.call(id, frame).await
         } else {
-            self.call_alone(id, frame).await
+            Box::pin(self.call_alone(id, frame)).await
         };
         match answer {
             Ok(Answer::Reply(reply)) => Ok(reply),
@@ -392,7 +418,7 @@ impl Peer {
     ) -> Result<(SendStream, FrameReader), BrokenCall> {
         let broken = |sent| move |reason: String| BrokenCall { sent, reason };
         let (mut send, recv) = self.connection.open_bi().await.map_err(|e| broken(false)(e.to_string()))?;
-        write_frames(&mut send, std::iter::once(request)).await.map_err(|e| broken(true)(e.to_string()))?;
+        write_frame(&mut send, request).await.map_err(|e| broken(true)(e.to_string()))?;
         Ok((send, FrameReader::new(recv, self.config.limits, self.config.timing.progress)))
     }
 }
@@ -412,16 +438,6 @@ async fn answer_to(id: RequestId, frames: &mut FrameReader) -> Result<Answer, Br
             Some((answered, answer)) if answered == id => return Ok(answer),
             Some(_) | None => {}
         }
-    }
-}
-
-/// Runs one half of the shared stream. It has no end but a break, and nothing would ever mend it: the connection is
-/// closed, so that the next call dials anew in the place of failing like all before it.
-async fn until_broken(connection: Connection, half: impl Future<Output = ()>) {
-    half.await;
-    // The end of the connection breaks its streams too; closing it again would write over the reason.
-    if connection.close_reason().is_none() {
-        connection.close(VarInt::from(CloseCode::ProtocolError), b"the shared stream broke");
     }
 }
 

@@ -1,7 +1,7 @@
 //! The serving side of one stream: frames in, calls to the service, answers out.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     net::SocketAddr,
     sync::{
         Arc,
@@ -30,7 +30,7 @@ use crate::{
     call::not_allowed,
     config::ANSWERS_MAX,
     error::CloseCode,
-    frames::{Frame, FrameError, FrameReader, write_frames},
+    frames::{Frame, FrameError, FrameReader, gather},
     greeting,
     service::Outgoing,
 };
@@ -84,13 +84,15 @@ impl ServeContext {
         let limits = self.config.limits.without_answers();
         let reader = FrameReader::new(recv, limits, self.config.timing.progress).within(self.room.clone());
         let (calls, outgoing) = Calls::new(self);
-        Stream { calls, reader, send, outgoing, later: FuturesUnordered::new() }.run().await;
+        Stream { calls, reader, send, outgoing, later: FuturesUnordered::new(), chunks: Vec::new() }
+            .run()
+            .await;
     }
 }
 
 /// The calls of one stream that are not answered yet; told when nobody waits any more.
 struct OpenCalls {
-    calls: HashMap<RequestId, Cancelled>,
+    calls: BTreeMap<RequestId, Cancelled>,
     service: Arc<dyn Service>,
 }
 
@@ -118,6 +120,8 @@ struct Stream {
     send: SendStream,
     outgoing: mpsc::Receiver<Outgoing>,
     later: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// Empty between writes, and kept for its capacity.
+    chunks: Vec<Bytes>,
 }
 
 impl Stream {
@@ -128,6 +132,9 @@ impl Stream {
         tokio::pin!(stopped);
         while !(finished && self.calls.open.calls.is_empty()) {
             tokio::select! {
+                // A read costs the most, also when nothing has come. Answers cannot starve it: they run out without it.
+                biased;
+                _ = self.outgoing.recv_many(&mut written, WRITE_TOGETHER_MAX) => {}
                 frame = self.reader.next(), if !finished && self.later.len() < LATER_MAX => match self.take(frame) {
                     Ok(goes_on) => finished = !goes_on,
                     Err(error) => {
@@ -136,7 +143,6 @@ impl Stream {
                         return;
                     }
                 },
-                _ = self.outgoing.recv_many(&mut written, WRITE_TOGETHER_MAX) => {}
                 Some(()) = self.later.next(), if !self.later.is_empty() => {}
                 // The caller no longer reads: none of its calls on this stream is wanted.
                 _ = &mut stopped => return,
@@ -194,13 +200,13 @@ impl Stream {
         for answer in written.iter().filter(|outgoing| outgoing.ahead.is_none()) {
             self.calls.open.calls.remove(&answer.id);
         }
+        gather(self.calls.refused.iter().chain(written.iter().map(|answer| &answer.frame)), &mut self.chunks);
+        self.calls.refused.clear();
+        let is_written = self.send.write_all_chunks(&mut self.chunks).await.is_ok();
+        self.chunks.clear();
         // Items give their places back once they are written: until then their service waits. Bytes count until then.
-        let mut places = Vec::new();
-        let outgoing = written.drain(..).map(|outgoing| {
-            places.push((outgoing.ahead, outgoing.bytes));
-            outgoing.frame
-        });
-        write_frames(&mut self.send, self.calls.refused.drain(..).chain(outgoing)).await.is_ok()
+        written.clear();
+        is_written
     }
 }
 
@@ -217,7 +223,7 @@ impl Calls {
     /// A stream without calls, and where the answers to its calls come out.
     pub(crate) fn new(serving: Arc<ServeContext>) -> (Self, mpsc::Receiver<Outgoing>) {
         let (answers, outgoing) = mpsc::channel(ANSWERS_MAX);
-        let open = OpenCalls { calls: HashMap::new(), service: Arc::clone(&serving.service) };
+        let open = OpenCalls { calls: BTreeMap::new(), service: Arc::clone(&serving.service) };
         (Self { serving, answers, refused: Vec::new(), open }, outgoing)
     }
 
@@ -311,14 +317,13 @@ impl Calls {
         if !serving.greeted.load(Ordering::Acquire) {
             return Err(Fault::new(FaultCode::InvalidRequest, "the first call of a connection is hello"));
         }
-        if !roles::is_known(method) {
-            let method: String = method.chars().take(64).collect();
-            return Err(Fault::new(FaultCode::MethodNotFound, format!("there is no method {method:?}")));
-        }
         if roles::may(serving.peer.role, method) {
             Ok(())
-        } else {
+        } else if roles::is_known(method) {
             Err(not_allowed(serving.peer.role, method))
+        } else {
+            let method: String = method.chars().take(64).collect();
+            Err(Fault::new(FaultCode::MethodNotFound, format!("there is no method {method:?}")))
         }
     }
 

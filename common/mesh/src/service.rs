@@ -169,8 +169,8 @@ pub(crate) struct Outgoing {
     pub(crate) frame: EncodedFrame,
     /// An item's place among those not yet written; an answer has none.
     pub(crate) ahead: Option<OwnedSemaphorePermit>,
-    /// Counts until this is dropped.
-    pub(crate) bytes: CountedBytes,
+    /// The frame counts as unwritten until this is dropped.
+    pub(crate) _counted: CountedBytes,
     /// Who gets the stream behind this answer.
     pub(crate) tunnel: Option<oneshot::Sender<Tunnel>>,
 }
@@ -238,8 +238,8 @@ impl Responder {
             return Err(NotSent::TooLong(fault));
         }
         items.next += 1;
-        let bytes = place.unwritten.count(frame.len());
-        room.send(Outgoing { id: place.id, frame, ahead: Some(ahead), bytes, tunnel: None });
+        let counted = place.unwritten.count(frame.len());
+        room.send(Outgoing { id: place.id, frame, ahead: Some(ahead), _counted: counted, tunnel: None });
         Ok(())
     }
 
@@ -268,9 +268,9 @@ impl Responder {
     pub async fn tunnel(mut self) -> Result<Tunnel, NotSent> {
         let Place { id, answer, unwritten, .. } = self.place.take().ok_or(NotSent::Gone)?;
         let frame = EncodedFrame::response(id, &Empty {}, None, PayloadBuilder::new());
-        let bytes = unwritten.count(frame.len());
+        let counted = unwritten.count(frame.len());
         let (give, tunnel) = oneshot::channel();
-        drop(answer.send(Outgoing { id, frame, ahead: None, bytes, tunnel: Some(give) }));
+        drop(answer.send(Outgoing { id, frame, ahead: None, _counted: counted, tunnel: Some(give) }));
         tunnel.await.map_err(|_| NotSent::Gone)
     }
 
@@ -280,14 +280,17 @@ impl Responder {
             if let Some(fault) = oversize(&frame, &limits) {
                 frame = EncodedFrame::error(Some(id), &Fault { executed: Executed::Yes, ..fault }, None);
             }
-            let bytes = unwritten.count(frame.len());
-            drop(answer.send(Outgoing { id, frame, ahead: None, bytes, tunnel: None }));
+            let counted = unwritten.count(frame.len());
+            drop(answer.send(Outgoing { id, frame, ahead: None, _counted: counted, tunnel: None }));
         }
     }
 }
 
 impl Drop for Responder {
     fn drop(&mut self) {
+        if self.place.is_none() {
+            return;
+        }
         let fault = if self.cancelled.is_set() {
             Fault::new(FaultCode::Cancelled, "the caller cancelled the call")
         } else {

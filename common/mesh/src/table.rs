@@ -1,6 +1,6 @@
 //! Who is connected, by node id. Reading takes no lock.
 
-use std::{collections::HashMap, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use arc_swap::ArcSwap;
 use lineside_wire::{NodeId, Role};
@@ -16,8 +16,8 @@ pub(crate) const fn connections_max(role: Role) -> usize {
     if role.is_member() { CONNECTIONS_PER_NODE_MAX + SHARDS_MAX } else { CONNECTIONS_PER_NODE_MAX }
 }
 
-/// The connections of each peer, the newest last.
-type Snapshot = HashMap<NodeId, Vec<Arc<Peer>>>;
+/// The connections of each peer, the newest last. Each call looks its peer up, and a few comparisons cost less than a hash.
+type Snapshot = BTreeMap<NodeId, Vec<Arc<Peer>>>;
 
 #[derive(Default)]
 pub(crate) struct Table(ArcSwap<Snapshot>);

@@ -21,7 +21,7 @@ use tracing::debug;
 use super::{JOIN_TIME_MAX, exporter, limits, tries::Tries};
 use crate::{
     CloseCode, Enrolment,
-    frames::{Frame, FrameError, FrameReader, oversize, write_frames},
+    frames::{Frame, FrameError, FrameReader, oversize, write_frame},
     mesh::Inner,
 };
 
@@ -118,6 +118,8 @@ async fn one_call(
         packet = connection.read_datagram() => return Err(packet.map_or_else(AbortReason::from, |_| AbortReason::Beside)),
     };
     tokio::select! {
+        // A joiner closes the connection once it has its answer, which wakes all three: that must not count as a failure.
+        biased;
         served = serve(connection, send, recv, enrolment, admitted, remote) => served,
         second = connection.accept_bi() => Err(second.map_or_else(AbortReason::from, |_| AbortReason::Beside)),
         packet = connection.read_datagram() => Err(packet.map_or_else(AbortReason::from, |_| AbortReason::Beside)),
@@ -140,7 +142,7 @@ async fn serve(
         Err((id, fault)) => (id, Err(fault)),
     };
     let joined = answer.is_ok();
-    write_frames(&mut send, std::iter::once(encode(id, answer))).await?;
+    write_frame(&mut send, encode(id, answer)).await?;
     // Finishing fails, and waiting ends, only when the joiner has gone: there is nothing left to do for it.
     drop(send.finish());
     drop(send.stopped().await);

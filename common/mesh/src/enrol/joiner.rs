@@ -29,7 +29,7 @@ use crate::{
     call::{Answer, read_answer},
     endpoint::dialling_socket,
     error::{refusal, tls_alert},
-    frames::{FrameReader, write_frames},
+    frames::{FrameReader, write_frame},
 };
 
 /// Longest wait for the other side to hear that it is over.
@@ -181,7 +181,7 @@ impl Joiner<'_> {
     async fn call(&self, connection: &Connection, frame: EncodedFrame) -> Result<Answer, String> {
         let (mut send, recv) = connection.open_bi().await.map_err(|error| error.to_string())?;
         self.sent.store(true, Ordering::Relaxed);
-        write_frames(&mut send, std::iter::once(frame)).await.map_err(|error| error.to_string())?;
+        write_frame(&mut send, frame).await.map_err(|error| error.to_string())?;
         send.finish().map_err(|error| error.to_string())?;
         let mut frames = FrameReader::new(recv, limits(), JOIN_TIME_MAX);
         let frame = frames.next().await.map_err(|error| error.to_string())?;

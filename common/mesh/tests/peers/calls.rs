@@ -1,9 +1,10 @@
 //! Calls and gossip between two peers: what arrives, who may call what, and how calls end.
 
 use bytes::Bytes;
+use futures_util::{FutureExt as _, future::join_all};
 use lineside_mesh::{CallFailure, Destination, MeshConfig, Outbound, testing::Seen};
 use lineside_wire::{CallContext, Empty, FaultCode, Role, method};
-use tokio::time::timeout;
+use tokio::{task::unconstrained, time::timeout};
 
 use crate::floor::{Floor, Member, PATIENCE, POISON, hold, infer, ping};
 
@@ -52,7 +53,7 @@ async fn many_calls_share_one_connection_and_none_is_mixed_up() {
         call.context = CallContext { timeout_us: Some(i), ..CallContext::default() };
         gateway.mesh.call(press.destination(), call)
     });
-    let replies = futures_util::future::join_all(calls).await;
+    let replies = join_all(calls).await;
     for (i, reply) in (0..).zip(replies) {
         let reply = reply.unwrap();
         assert_eq!(reply.report.unwrap().run_us, i);
@@ -60,6 +61,33 @@ async fn many_calls_share_one_connection_and_none_is_mixed_up() {
     }
     press.sees(&Seen::Met(gateway.identity.node())).await;
     assert!(press.seen.try_recv().is_err(), "more than one connection was made");
+}
+
+#[tokio::test]
+async fn calls_beyond_the_shared_streams_window_wait_and_those_that_are_dropped_leave_it_intact() {
+    let floor = Floor::new();
+    let press = floor.member("press");
+    let gateway = floor.member("gateway");
+    gateway.mesh.call(press.destination(), ping()).await.unwrap();
+    let call = infer(16_000);
+    let send = || gateway.mesh.call(press.destination(), call.clone());
+    // Nothing else runs meanwhile: they fill the window of 4 MiB, one of them in part, and then the backlog.
+    for _ in 0..1_000 {
+        assert!(unconstrained(send()).now_or_never().is_none());
+    }
+    let expected = call.payload.clone().into_chunks().concat();
+    for reply in timeout(PATIENCE, join_all((0..100).map(|_| send()))).await.expect("the backlog is written")
+    {
+        assert!(reply.unwrap().payload == expected);
+    }
+}
+
+#[tokio::test]
+async fn the_future_of_a_call_is_cheap_to_move() {
+    let floor = Floor::new();
+    let press = floor.member("press");
+    let size = size_of_val(&press.mesh.call(press.destination(), ping()));
+    assert!(size <= 1_024, "{size} bytes");
 }
 
 #[tokio::test]
