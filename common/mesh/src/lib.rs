@@ -27,6 +27,7 @@ mod accept;
 mod bytes;
 mod call;
 mod config;
+mod congestion;
 mod connect;
 mod defect;
 mod dial;
