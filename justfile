@@ -97,11 +97,13 @@ package-test *args="":
     cargo test --workspace --no-run --quiet
     tests/package/run {{args}}
 
-# What continuous integration leaves out, for a release: the small build, README's first command, and the packages.
+# What continuous integration leaves out, for a release: the small build, README's first command, the packages, and the instructions per request. Needs valgrind.
 release:
+    valgrind --version
     cargo clippy --no-default-features -- -D warnings
     cargo run --release -- demo --exit
     BINARY=target/release/lineside tests/package/run
+    {{ just_executable() }} bench gateway --instructions --check
 
 # The fuzz targets, a minute each. Needs cargo-fuzz and a nightly toolchain.
 fuzz seconds="60":
@@ -116,10 +118,15 @@ sample-models:
     python3 -B models/make.py
     python3 -B models/make.py --check
 
-# Measurements against peers, as ratios: table (all targets in one go), rpc, gateway, forms, engine, generate, jobs, copies, failover, upstreams, json or start; see docs/reference/benchmarks.md.
+# Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), latency, rpc, gateway, forms, engine, generate, jobs, copies, failover, upstreams, json or start; see docs/reference/benchmarks.md.
 bench what="table" *args="":
     cargo build --profile dist -p lineside -p lineside-bench
-    {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "upstreams" { "PYTHONPATH=tests/python python3 -B tests/bench/peers/upstreams.py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}
+    {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "latency" { "tests/bench/peers/latency" } else if what == "upstreams" { "PYTHONPATH=tests/python python3 -B tests/bench/peers/upstreams.py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}
+
+# Where the instructions of a small request go: callgrind's profiles of `up`, a gateway and a node, from a build with symbols.
+profile dir="target/profile":
+    cargo build --profile dist -p lineside -p lineside-bench --config profile.dist.package.lineside.strip=false
+    target/dist/lineside-bench gateway --instructions --keep {{quote(dir)}}
 
 # A cluster on this machine under load, while members and links fail as a seed says; arguments are of `lineside torture`.
 torture minutes="10" *args="":

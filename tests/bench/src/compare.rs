@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// What one system did in one round.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -37,7 +37,7 @@ pub(crate) trait Measured {
 }
 
 /// A number with how far it strays.
-#[derive(Clone, Copy, Debug, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(crate) struct Spread {
     pub(crate) median: f64,
     pub(crate) min: f64,

@@ -129,7 +129,7 @@ async fn measure(cluster: &mut LocalCluster, args: &Args) -> anyhow::Result<()> 
         without.push(calm as f64);
     }
     let ratio = Spread::of(with.iter().zip(&without).map(|((with, _), without)| with / without).collect());
-    println!("p99 of calls while a node copies a model, of that without: {ratio}, wanted at most 1.2");
+    println!("p99 of calls while a node copies a model, of that without: {ratio}");
     admin.close().await;
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Measurements against peers, as ratios.
 //!
 //! ```text
-//! cargo run --profile dist -p lineside-bench -- table      all targets and what is reached, out of the next three
+//! cargo run --profile dist -p lineside-bench -- table      all targets and what is reached: one caller, and the next three
 //! cargo run --profile dist -p lineside-bench -- rpc        one hop to a node, beside gRPC (tonic, mutual TLS) and bare UDP
 //! cargo run --profile dist -p lineside-bench -- gateway    HTTP through a gateway, beside nginx
 //! cargo run --profile dist -p lineside-bench -- forms      one request by HTTP/1.1, HTTP/2 and gRPC, in JSON and binary
@@ -31,6 +31,7 @@ mod generate;
 mod identities;
 mod jobs;
 mod json;
+mod latency;
 mod member;
 mod rpc;
 mod start;

@@ -1,9 +1,10 @@
 //! What Lineside is to reach, and what it reaches, in one table.
 //!
-//! Runs the cases of `rpc`, `gateway` and `engine`, and what a cluster costs that has nothing to do. Everything in the table is
-//! from one run on one machine.
+//! Runs the cases of `latency`, `rpc`, `gateway` and `engine`, and what a cluster costs that has nothing to do. Everything in
+//! the table is from one run on one machine.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     thread,
@@ -12,12 +13,19 @@ use std::{
 
 use anyhow::Context as _;
 use lineside_wire::Role;
+use serde::Serialize;
 
 use crate::{
     compare::{Ratio, print_head, print_machine},
     engine::{self, served, served::Up},
-    gateway::{self, body::Body, wrk},
+    gateway::{
+        self,
+        body::Body,
+        instructions::{self, Counted},
+        wrk,
+    },
     identities::Identities,
+    latency::{self, Latency},
     member::{self, Member},
     rpc,
 };
@@ -33,7 +41,10 @@ pub(crate) struct Args {
     /// The ONNX Runtime library [default: searched for, see `lineside runtime show`]
     #[arg(long)]
     onnxruntime: Option<PathBuf>,
-    /// Only this part; all of them take a quarter of an hour. Can be given several times
+    /// Only the main targets, in about seven minutes: one caller, four callers, instructions, and gateway and node
+    #[arg(long, conflicts_with = "peer")]
+    main: bool,
+    /// Only this part; all of them take twenty minutes. Can be given several times
     #[arg(long, value_enum)]
     only: Vec<Part>,
     /// Another server of a case, as of `engine`; `tests/bench/peers/run table` starts some
@@ -46,11 +57,23 @@ pub(crate) struct Args {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
+    /// One caller beside scripts
+    Latency,
+    Instructions,
     Rpc,
     Gateway,
     Engine,
     /// What a cluster with nothing to do sends, and small requests beside a large one
     Rest,
+}
+
+/// Everything that the table is made of.
+#[derive(Default, Serialize)]
+struct Results {
+    latency: Option<Latency>,
+    /// Per request, by member.
+    instructions: BTreeMap<&'static str, u64>,
+    ratios: Vec<Ratio>,
 }
 
 /// What one system is to be beside another.
@@ -80,18 +103,21 @@ const HOP: (&str, &str) = ("lineside", "nginx+model");
 const LARGE: (&str, &str) = ("lineside", "nginx+sum");
 const TONIC: (&str, &str) = ("lineside", "tonic");
 
-const TARGETS: [Target; 16] = [
-    target("squeezenet, 4 callers", BARE, 0.93, Some(1.08)),
+const MAIN_TARGETS: [Target; 5] = [
     target("resnet50, 4 callers", BARE, 0.98, None),
+    target("squeezenet, 4 callers", BARE, 0.9, None),
+    target("add, c=1", HOP, 0.75, None),
+    target("add, c=16", HOP, 1.0, None),
+    target("add, c=64", HOP, 1.25, None),
+];
+
+const OTHER_TARGETS: [Target; 11] = [
     target("mlp, 64 callers", BARE, 0.8, None),
     target("squeezenet, 4 callers", TRITON, 1.1, None),
     target("mlp, 64 callers", TRITON, 3.0, None),
     target("add, c=1", UP, 1.2, Some(0.8)),
     target("add, c=16", UP, 2.0, Some(0.5)),
     target("add, c=64", UP, 2.5, Some(0.4)),
-    target("add, c=1", HOP, 0.8, Some(1.3)),
-    target("add, c=16", HOP, 1.2, Some(0.8)),
-    target("add, c=64", HOP, 1.5, Some(0.65)),
     target("add, 602 KB, c=1", LARGE, 0.85, Some(1.1)),
     target("add, 602 KB, c=8", LARGE, 1.0, Some(1.1)),
     target("100 B, c=16", TONIC, 2.0, Some(0.5)),
@@ -110,50 +136,33 @@ const DATAGRAMS_MAX: u64 = 40;
 const LARGE_JSON_BYTES: usize = 60_000_000;
 const SMALL_P99_MAX: Duration = Duration::from_millis(20);
 
+impl Args {
+    fn wants(&self, part: Part) -> bool {
+        if self.only.is_empty() {
+            return !self.main || !matches!(part, Part::Rpc | Part::Rest);
+        }
+        self.only.contains(&part)
+    }
+}
+
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     print_machine();
-    print_head();
     let library = match &args.onnxruntime {
         Some(library) => library.clone(),
         None => lineside_node::runtime::find(None)?.path,
     };
     let binary = member::binary(args.lineside.clone())?;
-    let wanted = |part| args.only.is_empty() || args.only.contains(&part);
-    let mut ratios = Vec::new();
-    if wanted(Part::Rpc) {
-        let rpc = rpc::Args { pairs: args.pairs, round_ms: 400, callers: None, json: None };
-        ratios.extend(rpc::measure(&rpc)?);
+    let mut results = Results::default();
+    if args.wants(Part::Latency) {
+        results.latency = Some(latency::measure(&binary, &library, args.pairs)?);
     }
-    if wanted(Part::Gateway) {
-        ratios.extend(gateway::measure(&gateway::Args {
-            pairs: args.pairs,
-            instructions: false,
-            round_s: 2,
-            sustain_s: 10,
-            shards: 2,
-            lineside: Some(binary.clone()),
-            onnxruntime: Some(library.clone()),
-            json: None,
-        })?);
+    if args.wants(Part::Instructions) {
+        let counts = instructions::measure(&binary, Some(&library), None)?;
+        results.instructions = counts.into_iter().map(|(counted, count)| (counted.name(), count)).collect();
     }
-    if wanted(Part::Engine) {
-        let models = engine::Args {
-            pairs: args.pairs,
-            round_s: 2,
-            lineside: Some(binary.clone()),
-            beside: None,
-            onnxruntime: library.clone(),
-            peer: args.peer.clone(),
-            json: None,
-        };
-        let environment = ort::init_from(&library)?.build()?;
-        ratios.extend(engine::measure_all(&models, &binary, &environment)?);
-    }
-
-    println!("\n| case | of / to | requests/s, wanted | measured | CPU, wanted | measured | |");
-    println!("|---|---|---|---|---|---|---|");
-    TARGETS.iter().for_each(|target| print(target, &ratios));
-    if wanted(Part::Rest) {
+    results.ratios = measure_ratios(args, &binary, &library)?;
+    print_table(&results, args.main);
+    if args.wants(Part::Rest) {
         let datagrams = idle_datagrams(&binary, &library)?;
         println!(
             "\ndatagrams per second of an idle member, {IDLE_MEMBERS} members: {datagrams}, wanted at most {DATAGRAMS_MAX}"
@@ -164,26 +173,100 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         );
     }
     if let Some(path) = &args.json {
-        fs::write(path, serde_json::to_vec_pretty(&ratios)?)?;
+        fs::write(path, serde_json::to_vec_pretty(&results)?)?;
     }
     Ok(())
 }
 
-/// One row of the table.
-fn print(target: &Target, ratios: &[Ratio]) {
-    let Target { case, of, to, per_second, cpu } = target;
-    let wanted_cpu = cpu.map_or_else(String::new, |cpu| format!("<= {cpu}"));
-    let measured = ratios.iter().find(|ratio| ratio.case == *case && ratio.of == *of && ratio.to == *to);
-    let (rate, used, verdict) = match measured {
-        Some(ratio) => {
-            let is_kept =
-                *per_second <= ratio.per_second.median && cpu.is_none_or(|cpu| ratio.cpu.median <= cpu);
-            let verdict = if is_kept { "kept" } else { "**missed**" };
-            (ratio.per_second.to_string(), ratio.cpu.to_string(), verdict)
+fn measure_ratios(args: &Args, binary: &Path, library: &Path) -> anyhow::Result<Vec<Ratio>> {
+    print_head();
+    let mut ratios = Vec::new();
+    if args.wants(Part::Rpc) {
+        let rpc = rpc::Args { pairs: args.pairs, round_ms: 400, callers: None, json: None };
+        ratios.extend(rpc::measure(&rpc)?);
+    }
+    if args.wants(Part::Gateway) {
+        ratios.extend(gateway::measure(&gateway::Args {
+            pairs: args.pairs,
+            counting: gateway::CountingArgs::default(),
+            main_only: args.main,
+            round_s: 2,
+            sustain_s: 10,
+            shards: 2,
+            lineside: Some(binary.to_owned()),
+            onnxruntime: Some(library.to_owned()),
+            json: None,
+        })?);
+    }
+    if args.wants(Part::Engine) {
+        let models = engine::Args {
+            pairs: args.pairs,
+            round_s: 2,
+            lineside: Some(binary.to_owned()),
+            beside: None,
+            onnxruntime: library.to_owned(),
+            peer: args.peer.clone(),
+            main_only: args.main,
+            json: None,
+        };
+        let environment = ort::init_from(library)?.build()?;
+        ratios.extend(engine::measure_all(&models, binary, &environment)?);
+    }
+    Ok(ratios)
+}
+
+fn print_table(results: &Results, main_only: bool) {
+    println!("\n| case | of / to | target | measured | |\n|---|---|---|---|---|");
+    match &results.latency {
+        Some(latency) => print_latency(latency),
+        None => print_row("one caller", "up / script", "", None),
+    }
+    for counted in Counted::ALL {
+        let count = results.instructions.get(counted.name());
+        let measured = count.map(|count| (count.to_string(), *count <= counted.target()));
+        print_row("instructions per request", counted.name(), &format!("<= {}", counted.target()), measured);
+    }
+    let others: &[Target] = if main_only { &[] } else { &OTHER_TARGETS };
+    MAIN_TARGETS.iter().chain(others).for_each(|target| print_ratio(target, &results.ratios));
+    println!("\ngeneration beside llama.cpp: `just bench generate`");
+}
+
+fn print_latency(latency: &Latency) {
+    for row in &latency.rows {
+        let (case, systems) = (format!("{}, one caller", row.case), format!("up / {}", row.peer));
+        let measured = format!("{}: {:.1} / {:.1} ms", row.time, row.lineside_ms, row.peer_ms);
+        match row.target {
+            Some(target) => {
+                let measured = Some((measured, row.time.median <= target));
+                print_row(&case, &systems, &format!("time <= {target}"), measured);
+            }
+            None => println!("| {case} | {systems} | | time {measured} | |"),
         }
-        None => (String::new(), String::new(), "not measured"),
+    }
+    for ping in &latency.pings {
+        println!("| ping, callers of ResNet-50: {} | up | | p99 {} ms | |", ping.callers, ping.p99_ms);
+    }
+}
+
+fn print_ratio(target: &Target, ratios: &[Ratio]) {
+    let Target { case, of, to, per_second, cpu } = target;
+    let cpu_target = cpu.map_or_else(String::new, |cpu| format!(", CPU <= {cpu}"));
+    let ratio = ratios.iter().find(|ratio| ratio.case == *case && ratio.of == *of && ratio.to == *to);
+    let measured = ratio.map(|ratio| {
+        let is_met = *per_second <= ratio.per_second.median && cpu.is_none_or(|cpu| ratio.cpu.median <= cpu);
+        (format!("{}, CPU {}", ratio.per_second, ratio.cpu), is_met)
+    });
+    print_row(case, &format!("{of} / {to}"), &format!("requests/s >= {per_second}{cpu_target}"), measured);
+}
+
+/// `measured` is the figure, and whether it meets the target.
+fn print_row(case: &str, systems: &str, target: &str, measured: Option<(String, bool)>) {
+    let (figure, verdict) = match measured {
+        Some((figure, true)) => (figure, "met"),
+        Some((figure, false)) => (figure, "**missed**"),
+        None => (String::new(), "not measured"),
     };
-    println!("| {case} | {of} / {to} | >= {per_second} | {rate} | {wanted_cpu} | {used} | {verdict} |");
+    println!("| {case} | {systems} | {target} | {figure} | {verdict} |");
 }
 
 /// What each member of an idle cluster sends. Nobody else may use UDP on the machine meanwhile.

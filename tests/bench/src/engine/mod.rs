@@ -48,6 +48,9 @@ pub(crate) struct Args {
     /// Open Inference Protocol's binary form where CASE ends with `:oip`
     #[arg(long, value_name = "CASE=ADDRESS")]
     pub(crate) peer: Vec<String>,
+    /// Only `up` beside the bare loop.
+    #[arg(skip)]
+    pub(crate) main_only: bool,
     /// Write everything that was measured to this file, as JSON
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
@@ -112,7 +115,7 @@ pub(crate) fn measure_all(
 ) -> anyhow::Result<Vec<Ratio>> {
     wrk::check("wrk").context("wrk is needed: install the package wrk")?;
     let mut ratios = Vec::new();
-    for case in cases() {
+    for case in cases().into_iter().filter(|case| !args.main_only || case.name != "mlp") {
         if !case.model.exists() {
             bail!("{} is not there: `just models` fetches it", case.model.display());
         }
@@ -141,6 +144,9 @@ fn measure(args: &Args, binary: &Path, environment: &Environment, case: &Case) -
     served::until_ready(up.http(), &body)?;
     let lasting = Duration::from_secs(args.round_s);
     let running = Running { case, served, up, environment, body, pairs: args.pairs, lasting };
+    if args.main_only {
+        return Ok(vec![running.up_beside_bare().inspect(print)?]);
+    }
     let mut ratios = vec![running.beside_bare()?, running.one_caller()?];
     if case.name == "mlp" {
         ratios.push(running.rows_together()?);

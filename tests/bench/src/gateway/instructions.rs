@@ -1,5 +1,5 @@
-//! How many instructions a request costs, counted by valgrind's callgrind: the same number on every run, however busy the
-//! machine is, so that it shows what a change of the code costs or saves. Waiting, caches and the kernel are not in it.
+//! How many instructions a request costs, counted by valgrind's callgrind: nearly the same number on every run, so that it
+//! shows what a change of the code costs or saves. Waiting, caches and the kernel are not in it.
 
 use std::{
     fs,
@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use lineside_lab::{Http, command};
 use lineside_wire::Role;
 
@@ -19,38 +19,76 @@ use crate::{
     member::{Member, models, now},
 };
 
-/// Requests before those that count: the first ones fill what is kept from one to the next.
-const WARM_UP: u64 = 300;
-const COUNTED: u64 = 500;
+/// Requests that are counted together.
+const SAMPLE_REQUESTS: u64 = 500;
+
+/// Samples of which the lowest counts: gossip, timers and caches that the first requests fill only ever add to one.
+const SAMPLES: u32 = 5;
 
 /// How long a member may take to answer: it runs some fifty times as slow while it is counted.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(90);
 
 /// Whose instructions count.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Counted {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Counted {
     Up,
     Gateway,
     Node,
 }
 
-/// Prints what the small request costs each member that it passes.
-pub(super) fn print(binary: &Path, library: Option<&Path>) -> anyhow::Result<()> {
-    if wrk::check("valgrind").is_err() {
-        println!("instructions per request: not counted, that needs valgrind");
-        return Ok(());
+impl Counted {
+    pub(crate) const ALL: [Self; 3] = [Self::Up, Self::Gateway, Self::Node];
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Up => "up",
+            Self::Gateway => "gateway",
+            Self::Node => "node",
+        }
     }
+
+    /// The most instructions that a request is to cost.
+    pub(crate) const fn target(self) -> u64 {
+        match self {
+            Self::Up | Self::Node => 70_000,
+            Self::Gateway => 80_000,
+        }
+    }
+}
+
+/// Counts and prints what the small request costs each member that it passes.
+///
+/// With `keep`, each member's profile is written to that directory.
+pub(crate) fn measure(
+    binary: &Path,
+    library: Option<&Path>,
+    keep: Option<&Path>,
+) -> anyhow::Result<Vec<(Counted, u64)>> {
+    wrk::check("valgrind").context("instructions are counted by valgrind: install the package valgrind")?;
     let identities = Identities::make()?;
     identities.issue(Role::Node, "up", "up/identity")?;
     identities.issue(Role::Node, "node", "node/identity")?;
     identities.issue(Role::Gateway, "gateway", "gateway/identity")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    for (name, counted) in [("up", Counted::Up), ("gateway", Counted::Gateway), ("node", Counted::Node)] {
+    let mut counts = Vec::new();
+    for counted in Counted::ALL {
+        let (name, target) = (counted.name(), counted.target());
         let members = start(binary, &identities, library, counted)?;
-        let instructions = runtime.block_on(count(&members))?;
-        println!("instructions per request, {name}: {instructions}");
+        let (instructions, profile) = runtime.block_on(count(&members))?;
+        println!("instructions per request, {name}: {instructions}, target at most {target}");
+        if let Some(keep) = keep {
+            let kept = keep.join(format!("{name}.out"));
+            fs::create_dir_all(keep)
+                .and_then(|()| fs::copy(profile, &kept))
+                .with_context(|| format!("cannot write {}", kept.display()))?;
+            println!(
+                "  its {SAMPLE_REQUESTS} requests: callgrind_annotate --inclusive=yes {}",
+                kept.display()
+            );
+        }
+        counts.push((counted, instructions));
     }
-    Ok(())
+    Ok(counts)
 }
 
 /// Members on the way of a request, and which of them is counted.
@@ -70,7 +108,7 @@ fn start(
     counted: Counted,
 ) -> anyhow::Result<Members> {
     let home = identities.home.path();
-    let counts = home.join("callgrind");
+    let counts = home.join(format!("callgrind-{}", counted.name()));
     // One model: each is measured at its load, which takes long here.
     let models = served::repository(identities, &[("add", &models().join("add"))])?;
     let library = library.map(|library| library.display().to_string());
@@ -103,39 +141,51 @@ fn under_valgrind(binary: &Path, counts: &Path) -> Command {
     command
 }
 
-/// Instructions of one request.
-async fn count(members: &Members) -> anyhow::Result<u64> {
+/// Instructions of one request, and the profile that they are from.
+async fn count(members: &Members) -> anyhow::Result<(u64, PathBuf)> {
     let mut http = Http::new(members.http.http()?);
     let body = Body::small();
+    wait_until_served(&mut http, &body).await?;
+    let counted = match (&members.node, members.counted) {
+        (Some(node), Counted::Node) => node,
+        _ => &members.http,
+    };
+    tell_callgrind(counted, &["instrumentation", "on"])?;
+    // Valgrind now translates all code anew, which can take longer than a gateway waits for its node.
+    wait_until_served(&mut http, &body).await?;
+    let mut samples = Vec::new();
+    for number in 1..=SAMPLES {
+        for _ in 0..SAMPLE_REQUESTS {
+            ask(&mut http, &body).await?;
+        }
+        // A dump resets the counts, and goes to a file of its own with a number behind the name.
+        tell_callgrind(counted, &["dump"])?;
+        let profile = members.counts.with_extension(number.to_string());
+        let dump = fs::read_to_string(&profile).context("callgrind wrote no counts")?;
+        let total = dump.lines().find_map(|line| line.strip_prefix("totals: "));
+        let total: u64 = total.context("callgrind wrote no total")?.trim().parse()?;
+        ensure!(0 < total, "callgrind counted no instruction");
+        samples.push((total / SAMPLE_REQUESTS, profile));
+    }
+    samples.into_iter().min().context("no sample was taken")
+}
+
+async fn wait_until_served(http: &mut Http, body: &Body) -> anyhow::Result<()> {
     let until = now() + ANSWERS_WITHIN;
-    while let Err(error) = ask(&mut http, &body).await {
+    while let Err(error) = ask(http, body).await {
         if until < now() {
             return Err(error.context("a counted cluster does not answer"));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    let counted = match (&members.node, members.counted) {
-        (Some(node), Counted::Node) => node,
-        _ => &members.http,
-    };
-    let tell = |words: &[&str]| {
-        let output = Command::new("vgdb").arg(format!("--pid={}", counted.pid())).args(words).output();
-        output.context("vgdb is needed, which comes with valgrind")
-    };
-    tell(&["instrumentation", "on"])?;
-    for _ in 0..WARM_UP {
-        ask(&mut http, &body).await?;
-    }
-    tell(&["zero"])?;
-    for _ in 0..COUNTED {
-        ask(&mut http, &body).await?;
-    }
-    tell(&["dump"])?;
-    // Each dump goes to a file of its own, with a number behind the name.
-    let dump = fs::read_to_string(members.counts.with_extension("1")).context("callgrind wrote no counts")?;
-    fs::remove_file(members.counts.with_extension("1"))?;
-    let total = dump.lines().find_map(|line| line.strip_prefix("totals: "));
-    Ok(total.context("callgrind wrote no total")?.trim().parse::<u64>()? / COUNTED)
+    Ok(())
+}
+
+fn tell_callgrind(member: &Member, words: &[&str]) -> anyhow::Result<()> {
+    let output = Command::new("vgdb").arg(format!("--pid={}", member.pid())).args(words).output();
+    let output = output.context("vgdb is needed, which comes with valgrind")?;
+    ensure!(output.status.success(), "vgdb failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
 }
 
 async fn ask(http: &mut Http, body: &Body) -> anyhow::Result<()> {

@@ -7,9 +7,10 @@
 //! generator (`wrk`, one thread) is not. nginx has as many workers as the gateway has shards, keep-alive to its
 //! backend, no access log; Lineside's metrics are on.
 
+mod accepted;
 pub(crate) mod body;
 pub(crate) mod echo;
-mod instructions;
+pub(crate) mod instructions;
 mod lineside;
 pub(crate) mod nginx;
 mod runner;
@@ -36,9 +37,11 @@ pub(crate) struct Args {
     /// Pairs of rounds per case; the medians are printed
     #[arg(long, default_value_t = 5)]
     pub(crate) pairs: usize,
-    /// Count the instructions of a request, and measure nothing else
-    #[arg(long)]
-    pub(crate) instructions: bool,
+    #[command(flatten)]
+    pub(crate) counting: CountingArgs,
+    /// Only a gateway and a node with small requests, beside nginx with the model.
+    #[arg(skip)]
+    pub(crate) main_only: bool,
     /// Seconds of one round
     #[arg(long, default_value_t = 2)]
     pub(crate) round_s: u64,
@@ -57,6 +60,22 @@ pub(crate) struct Args {
     /// Write everything that was measured to this file, as JSON
     #[arg(long)]
     pub(crate) json: Option<std::path::PathBuf>,
+}
+
+#[derive(Debug, Default, clap::Args)]
+pub(crate) struct CountingArgs {
+    /// Count the instructions of a request, and measure nothing else
+    #[arg(long)]
+    instructions: bool,
+    /// Fail if a count is more than 5 % above the accepted one
+    #[arg(long, conflicts_with = "accept")]
+    check: bool,
+    /// Write the counts to tests/bench/instructions.json, as the accepted ones
+    #[arg(long)]
+    accept: bool,
+    /// Keep callgrind's profiles in this directory; `just profile` builds with symbols for them
+    #[arg(long, value_name = "DIR")]
+    keep: Option<std::path::PathBuf>,
 }
 
 /// A gateway with what stands behind it.
@@ -98,7 +117,8 @@ impl Measured for Case<'_> {
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
-    if !args.instructions {
+    let counting = &args.counting;
+    if !counting.instructions {
         print_machine();
         print_head();
         let ratios = measure(args)?;
@@ -106,7 +126,15 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             std::fs::write(path, serde_json::to_vec_pretty(&ratios)?)?;
         }
     }
-    instructions::print(&member::binary(args.lineside.clone())?, args.onnxruntime.as_deref())
+    let binary = member::binary(args.lineside.clone())?;
+    let counts = instructions::measure(&binary, args.onnxruntime.as_deref(), counting.keep.as_deref())?;
+    if counting.check {
+        accepted::check(&counts)?;
+    }
+    if counting.accept {
+        accepted::accept(&counts)?;
+    }
+    Ok(())
 }
 
 /// Measures and prints every case.
@@ -134,11 +162,16 @@ pub(crate) fn measure(args: &Args) -> anyhow::Result<Vec<Ratio>> {
         let case = format!("{}, c={connections}", body.name);
         let of = |name, gateway| Case { name, gateway, body, connections, lasting };
         let mut lineside = of("lineside", &ours as &dyn Gateway);
-        let mut measured = vec![pairs(&case, &mut lineside, &mut of("nginx+sum", &sums), args.pairs)?];
+        let mut measured = Vec::new();
+        if !args.main_only {
+            measured.push(pairs(&case, &mut lineside, &mut of("nginx+sum", &sums), args.pairs)?);
+        }
         // The model is the same few additions: with large bodies it would only hide what the gateway costs.
         if let (Some(runs), None) = (&runs, body.headers().get(1)) {
             measured.push(pairs(&case, &mut lineside, &mut of("nginx+model", runs), args.pairs)?);
-            measured.push(pairs(&case, &mut of("up", &up), &mut of("nginx+model", runs), args.pairs)?);
+            if !args.main_only {
+                measured.push(pairs(&case, &mut of("up", &up), &mut of("nginx+model", runs), args.pairs)?);
+            }
         }
         if connections == 64 {
             measured.push(null_pair(&case, &mut lineside, args.pairs)?);
