@@ -38,8 +38,8 @@ POOLED = 'embedding = "pooled"\n'
 # By the name that it is served under: the published model, or None for `pixels_model`, and its settings.
 MODELS = {
     "resnet50": ("resnet50", PREDICT),
-    "resnet50-linear": ("resnet50", PREDICT + OPENCV_FILTER),
     "squeezenet": ("squeezenet", PREDICT),
+    "squeezenet-linear": ("squeezenet", PREDICT + OPENCV_FILTER),
     "sentences": ("sentences", None),
     "pixels": (None, PREDICT + POOLED),
     "pixels-linear": (None, PREDICT + OPENCV_FILTER + POOLED),
@@ -95,9 +95,10 @@ def image_cases(form: str, models: Path) -> Iterator[Case]:
     # In units of the model's input, where one of 255 grey levels is 0.017. JPEG decoders differ by a level or two.
     yield case("input", "pixels")(pixel_difference, 0.05, is_timed=False)
     yield case("input, same filter", "pixels-linear")(pixel_difference, 0.02 if form == "jpeg" else 1e-4, is_timed=False)
-    yield case("ResNet-50", "resnet50")(label_difference, target=0.8)
-    yield case("ResNet-50, same filter", "resnet50-linear")(label_difference)
-    yield case("SqueezeNet", "squeezenet")(label_difference)
+    # With a small model, the image's transfer, decoding and resizing are most of the time on both sides.
+    yield case("SqueezeNet", "squeezenet")(label_difference, target=0.8)
+    yield case("SqueezeNet, same filter", "squeezenet-linear")(label_difference)
+    yield case("ResNet-50", "resnet50")(label_difference)
 
 
 CASES: dict[str, Callable[[Path], Iterator[Case]]] = {
