@@ -3,8 +3,10 @@
 //! | form | numbers in a block | as |
 //! |---|---|---|
 //! | `F32`, `F16`, `BF16` | 1 | they are |
-//! | `Q4_0`, `Q8_0` | 32 | integers times a scale, which is what ONNX Runtime computes with |
-//! | all others | 32 or 256 | integers of 2 to 6 bits with scales of scales, offsets, or places in a table |
+//! | `Q2_K`, `Q3_K`, `Q6_K` | 256 | integers of 2 to 6 bits, with a scale for every 16 |
+//! | all others | 32 or 256 | [`Group`]s: 32 integers with one scale, which is what ONNX Runtime computes with |
+
+use std::array::from_fn;
 
 use half::{bf16, f16};
 
@@ -12,6 +14,16 @@ use super::GgufError;
 
 /// Numbers of the largest block.
 const BLOCK_MAX: usize = 256;
+
+/// Numbers of a [`Group`].
+const GROUP: usize = 32;
+
+/// Weights that share a scale: each is `scale * integer + bias`.
+pub(super) struct Group {
+    pub(super) scale: f32,
+    pub(super) bias: f32,
+    pub(super) integers: [i8; GROUP],
+}
 
 /// A form of numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -151,40 +163,55 @@ impl BlockFormat {
             Self::F32 => to[0] = f32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]),
             Self::F16 => to[0] = half_at(bytes, 0),
             Self::Bf16 => to[0] = bf16::from_le_bytes([bytes[0], bytes[1]]).to_f32(),
-            Self::Q4_0 => {
-                let scale = half_at(bytes, 0);
-                halves(&bytes[2..], to, |_, four_bits| scale * (f32::from(four_bits) - 8.0));
-            }
-            Self::Q4_1 => {
-                let (scale, least) = (half_at(bytes, 0), half_at(bytes, 2));
-                halves(&bytes[4..], to, |_, four_bits| scale * f32::from(four_bits) + least);
-            }
-            Self::Q5_0 => {
-                let scale = half_at(bytes, 0);
-                let fifth = fifth_bits(&bytes[2..]);
-                halves(&bytes[6..], to, |at, four_bits| scale * (f32::from(four_bits | fifth(at)) - 16.0));
-            }
-            Self::Q5_1 => {
-                let (scale, least) = (half_at(bytes, 0), half_at(bytes, 2));
-                let fifth = fifth_bits(&bytes[4..]);
-                halves(&bytes[8..], to, |at, four_bits| scale * f32::from(four_bits | fifth(at)) + least);
-            }
-            Self::Q8_0 => {
-                let scale = half_at(bytes, 0);
-                let numbers = bytes[2..].iter().map(|byte| scale * f32::from(byte.cast_signed()));
-                to.iter_mut().zip(numbers).for_each(|(to, number)| *to = number);
-            }
-            Self::Iq4Nl => {
-                let scale = half_at(bytes, 0);
-                halves(&bytes[2..], to, |_, place| scale * f32::from(IQ4_VALUES[usize::from(place)]));
-            }
             Self::Q2K => read_q2_k(bytes, to),
             Self::Q3K => read_q3_k(bytes, to),
-            Self::Q4K => read_q4_k(bytes, to),
-            Self::Q5K => read_q5_k(bytes, to),
             Self::Q6K => read_q6_k(bytes, to),
-            Self::Iq4Xs => read_iq4_xs(bytes, to),
+            _ => {
+                for (to, group) in to.chunks_exact_mut(GROUP).zip(self.groups(bytes)) {
+                    to.copy_from_slice(&group.integers.map(|it| group.scale * f32::from(it) + group.bias));
+                }
+            }
         }
+    }
+
+    /// Whether its weights are [`Group`]s whose bias is zero.
+    pub(super) const fn is_symmetric(self) -> bool {
+        matches!(self, Self::Q4_0 | Self::Q5_0 | Self::Q8_0 | Self::Iq4Nl | Self::Iq4Xs)
+    }
+
+    /// The groups of whole blocks. Empty for a form that has none.
+    pub(super) fn groups(self, blocks: &[u8]) -> impl Iterator<Item = Group> {
+        let count = self.values() as usize / GROUP;
+        let blocks = blocks.chunks_exact(self.bytes() as usize);
+        blocks.flat_map(move |bytes| (0..count).filter_map(move |index| self.group(bytes, index)))
+    }
+
+    fn group(self, bytes: &[u8], index: usize) -> Option<Group> {
+        let scale = half_at(bytes, 0);
+        let (scale, bias, integers) = match self {
+            Self::Q4_0 => (scale, 0.0, from_fn(|at| nibble(&bytes[2..], at) - 8)),
+            Self::Q4_1 => (scale, half_at(bytes, 2), from_fn(|at| nibble(&bytes[4..], at))),
+            Self::Q5_0 => (scale, 0.0, from_fn(|at| five_bits(&bytes[2..], at) - 16)),
+            Self::Q5_1 => (scale, half_at(bytes, 2), from_fn(|at| five_bits(&bytes[4..], at))),
+            Self::Q8_0 => (scale, 0.0, from_fn(|at| bytes[2 + at].cast_signed())),
+            Self::Iq4Nl => (scale, 0.0, iq4_values(&bytes[2..])),
+            Self::Q4K | Self::Q5K => {
+                let (own, offset) = scale_and_offset(&bytes[4..16], index);
+                let has_fifth = self == Self::Q5K;
+                let low = &bytes[if has_fifth { 48 } else { 16 } + index / 2 * GROUP..];
+                let fifth = |at: usize| if has_fifth { (bytes[16 + at] >> index & 1) << 4 } else { 0 };
+                let integers = from_fn(|at| (low[at] >> (index % 2 * 4) & 15 | fifth(at)).cast_signed());
+                (scale * own, -half_at(bytes, 2) * offset, integers)
+            }
+            Self::Iq4Xs => {
+                let high = u16::from_le_bytes([bytes[2], bytes[3]]) >> (index * 2) & 3;
+                let low = bytes[4 + index / 2] >> (index % 2 * 4) & 15;
+                let own = f32::from(low) + f32::from(high) * 16.0 - 32.0;
+                (scale * own, 0.0, iq4_values(&bytes[8 + index * 16..]))
+            }
+            Self::F32 | Self::F16 | Self::Bf16 | Self::Q2K | Self::Q3K | Self::Q6K => return None,
+        };
+        Some(Group { scale, bias, integers })
     }
 }
 
@@ -192,18 +219,18 @@ fn half_at(bytes: &[u8], at: usize) -> f32 {
     f16::from_le_bytes([bytes[at], bytes[at + 1]]).to_f32()
 }
 
-/// Numbers of four bits: the lower halves of sixteen bytes, then the upper ones.
-fn halves(bytes: &[u8], to: &mut [f32], number: impl Fn(usize, u8) -> f32) {
-    for at in 0..16 {
-        to[at] = number(at, bytes[at] & 15);
-        to[at + 16] = number(at + 16, bytes[at] >> 4);
-    }
+/// One of 32 numbers of four bits: the lower halves of sixteen bytes, then the upper ones.
+fn nibble(bytes: &[u8], at: usize) -> i8 {
+    (bytes[at % 16] >> (at / 16 * 4) & 15).cast_signed()
 }
 
-/// The fifth bit of each of 32 numbers.
-fn fifth_bits(bytes: &[u8]) -> impl Fn(usize) -> u8 {
-    let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
-    move |at| u8::from(bits >> at & 1 == 1) << 4
+/// One of 32 numbers of five bits: four bytes with the fifth bits, then the nibbles.
+fn five_bits(bytes: &[u8], at: usize) -> i8 {
+    nibble(&bytes[4..], at) | (bytes[at / 8] >> (at % 8) & 1).cast_signed() << 4
+}
+
+fn iq4_values(bytes: &[u8]) -> [i8; GROUP] {
+    from_fn(|at| IQ4_VALUES[usize::from(nibble(bytes, at).cast_unsigned())])
 }
 
 /// Scales and offsets of four bits, for sixteen numbers of two bits each.
@@ -244,29 +271,6 @@ fn scale_and_offset(scales: &[u8], group: usize) -> (f32, f32) {
     (f32::from(scale), f32::from(offset))
 }
 
-fn read_q4_k(bytes: &[u8], to: &mut [f32; BLOCK_MAX]) {
-    let (scale, least) = (half_at(bytes, 0), half_at(bytes, 2));
-    for (group, to) in to.chunks_exact_mut(32).enumerate() {
-        let (own, offset) = scale_and_offset(&bytes[4..16], group);
-        for (at, to) in to.iter_mut().enumerate() {
-            let four_bits = bytes[16 + group / 2 * 32 + at] >> (group % 2 * 4) & 15;
-            *to = scale * own * f32::from(four_bits) - least * offset;
-        }
-    }
-}
-
-fn read_q5_k(bytes: &[u8], to: &mut [f32; BLOCK_MAX]) {
-    let (scale, least) = (half_at(bytes, 0), half_at(bytes, 2));
-    for (group, to) in to.chunks_exact_mut(32).enumerate() {
-        let (own, offset) = scale_and_offset(&bytes[4..16], group);
-        for (at, to) in to.iter_mut().enumerate() {
-            let four_bits = bytes[48 + group / 2 * 32 + at] >> (group % 2 * 4) & 15;
-            let fifth = (bytes[16 + at] >> group & 1) << 4;
-            *to = scale * own * f32::from(four_bits | fifth) - least * offset;
-        }
-    }
-}
-
 fn read_q6_k(bytes: &[u8], to: &mut [f32; BLOCK_MAX]) {
     let scale = half_at(bytes, 208);
     for (at, to) in to.iter_mut().enumerate() {
@@ -275,17 +279,5 @@ fn read_q6_k(bytes: &[u8], to: &mut [f32; BLOCK_MAX]) {
         let two_bits = bytes[128 + part * 32 + place] >> (quarter * 2) & 3;
         let own = f32::from(bytes[192 + at / 16].cast_signed());
         *to = scale * own * (f32::from(four_bits | two_bits << 4) - 32.0);
-    }
-}
-
-fn read_iq4_xs(bytes: &[u8], to: &mut [f32; BLOCK_MAX]) {
-    let scale = half_at(bytes, 0);
-    let high = u16::from_le_bytes([bytes[2], bytes[3]]);
-    for (group, to) in to.chunks_exact_mut(32).enumerate() {
-        let low = bytes[4 + group / 2] >> (group % 2 * 4) & 15;
-        let own = f32::from(low) + f32::from(high >> (group * 2) & 3) * 16.0 - 32.0;
-        halves(&bytes[8 + group * 16..], to, |_, place| {
-            scale * own * f32::from(IQ4_VALUES[usize::from(place)])
-        });
     }
 }

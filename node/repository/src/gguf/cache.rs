@@ -29,7 +29,7 @@ const UNFINISHED: &str = ".converting-";
 const LEFT_BEHIND_AFTER: Duration = Duration::from_secs(3600);
 
 /// How folders end that this version makes: another one may make another graph, or other files beside it.
-const VERSION: &str = concat!("-", env!("CARGO_PKG_VERSION"), "-2");
+const VERSION: &str = concat!("-", env!("CARGO_PKG_VERSION"), "-3");
 
 const GRAPH: &str = "model.onnx";
 const ORIGIN: &str = "origin.json";

@@ -8,26 +8,25 @@
 //! Pure: this decides, and `weights` writes. A tensor that has no place in the graph is a reason to refuse the file: what it
 //! does to the others is not known.
 
-use std::collections::BTreeSet;
+mod product;
+
+use std::{collections::BTreeSet, slice};
 
 use super::{
     GgufError, WEIGHTS,
     architecture::{Architecture, Family},
-    blocks::BlockFormat,
     header::{Header, Tensor},
     onnx::{
         Attribute::{Float, Int},
         FLOAT, INT32, INT64,
         Length::{Is, Varies},
-        MICROSOFT, OnnxGraph, UINT8,
+        MICROSOFT, OnnxGraph,
     },
 };
+use product::{Matrix, Storage};
 
 /// Numbers that share a scale.
 pub(super) const BLOCK: u64 = 32;
-
-/// Where constants begin in their file: at a page of memory, which it is mapped to.
-const PAGE: u64 = 4096;
 
 /// A model's graph, and what its file of constants holds.
 pub(super) struct Plan {
@@ -45,8 +44,8 @@ pub(super) struct Plan {
 pub(super) enum Piece {
     /// A tensor as floating-point numbers.
     Floats { tensor: Tensor, offset: u64 },
-    /// A tensor as whole numbers of so many bits, and their scales.
-    Blocks { tensor: Tensor, bits: u64, offset: u64, scales: u64 },
+    /// A tensor as whole numbers of so many bits, their scales, and their biases where the graph takes them.
+    Blocks { tensor: Tensor, bits: u64, offset: u64, scales: u64, biases: Option<u64> },
     /// The cosines and sines of rotary embeddings, for each position and each pair of numbers of a head.
     RotaryTables { positions: u64, frequencies: RotaryFrequencies, cosines: u64, sines: u64 },
 }
@@ -96,16 +95,8 @@ struct Planner<'a> {
     end: u64,
 }
 
-/// The embedding, which may be the head as well.
-struct Embedding {
-    tensor: Tensor,
-    /// Where its scales lie, if it has some.
-    scales: Option<u64>,
-}
-
 const ROPE_FACTORS: &str = "rope_freqs.weight";
 const EMBEDDING: &str = "token_embd.weight";
-const EMBEDDING_SCALES: &str = "token_embd.scales";
 
 impl Planner<'_> {
     /// Gives how many tokens have numbers.
@@ -129,11 +120,11 @@ impl Planner<'_> {
         self.graph.integers("last", INT64, &[1], &[-1]);
         let x = self.graph.node("Gather", &[&x, "last"], &[("axis", Int(1))]);
         let x = self.norm(&x, "output_norm", width)?;
-        let vocabulary = embedding.tensor.rows;
+        let vocabulary = embedding.rows;
         if self.header.tensors.contains_key("output.weight") {
-            self.product(&x, "output", width, vocabulary, "logits")?;
+            self.product(&x, width, &[("output".to_owned(), vocabulary)], "logits")?;
         } else {
-            self.tied_head(&x, &embedding);
+            self.multiply(&x, &embedding, "logits");
         }
         self.graph.output("logits", FLOAT, &[batch, Is(1), Is(vocabulary)]);
         Ok(vocabulary)
@@ -143,18 +134,7 @@ impl Planner<'_> {
         let Architecture { family, width, heads, kv_heads, head_size, .. } = *self.model;
         let name = |part: &str| format!("blk.{layer}.{part}");
         let normed = self.norm(x, &name("attn_norm"), width)?;
-        let mut inputs = Vec::new();
-        for (part, heads) in [("q", heads), ("k", kv_heads), ("v", kv_heads)] {
-            let output = name(part);
-            let product =
-                self.product(&normed, &name(&format!("attn_{part}")), width, heads * head_size, &output)?;
-            let has_norm = family == Family::Qwen3 && part != "v";
-            inputs.push(if has_norm {
-                self.head_norm(&product, &name(&format!("attn_{part}_norm")), heads)?
-            } else {
-                product
-            });
-        }
+        let mut inputs = self.queries_keys_values(layer, &normed)?;
         inputs.extend(["key", "value"].map(|part| format!("past_key_values.{layer}.{part}")));
         inputs.extend_from_slice(shared);
         let seen = name("seen");
@@ -172,18 +152,55 @@ impl Planner<'_> {
                 ("rotary_interleaved", Int(has_interleaved_rotary)),
             ],
         );
-        let attended =
-            self.product(&seen, &name("attn_output"), heads * head_size, width, &name("attended"))?;
+        let output = [(name("attn_output"), width)];
+        let attended = self.product(&seen, heads * head_size, &output, &name("attended"))?;
         let x = self.graph.node("Add", &[x, &attended], &[]);
         let normed = self.norm(&x, &name("ffn_norm"), width)?;
-        let inner = self.tensor(&name("ffn_gate.weight"))?.rows;
-        let gate = self.product(&normed, &name("ffn_gate"), width, inner, &name("gate"))?;
-        let up = self.product(&normed, &name("ffn_up"), width, inner, &name("up"))?;
+        let down = self.gated_network(layer, &normed)?;
+        Ok(self.graph.node("Add", &[&x, &down], &[]))
+    }
+
+    /// The first three inputs of the attention.
+    fn queries_keys_values(&mut self, layer: u64, x: &str) -> Result<Vec<String>, GgufError> {
+        let Architecture { family, width, heads, kv_heads, head_size, .. } = *self.model;
+        let name = |part: &str| format!("blk.{layer}.attn_{part}");
+        let parts = [("q", heads), ("k", kv_heads), ("v", kv_heads)];
+        let linears = parts.map(|(part, heads)| (name(part), heads * head_size));
+        let has_norms = family == Family::Qwen3;
+        if !has_norms && self.can_fuse(&linears) {
+            // The attention takes all three in the place of the queries.
+            return Ok(vec![self.product(x, width, &linears, &name("qkv"))?, String::new(), String::new()]);
+        }
+        let mut inputs = Vec::new();
+        for ((part, heads), linear) in parts.into_iter().zip(&linears) {
+            let product = self.product(x, width, slice::from_ref(linear), &name(part))?;
+            inputs.push(if has_norms && part != "v" {
+                self.head_norm(&product, &name(&format!("{part}_norm")), heads)?
+            } else {
+                product
+            });
+        }
+        Ok(inputs)
+    }
+
+    fn gated_network(&mut self, layer: u64, x: &str) -> Result<String, GgufError> {
+        let width = self.model.width;
+        let name = |part: &str| format!("blk.{layer}.ffn_{part}");
+        let inner = self.tensor(&name("gate.weight"))?.rows;
+        let (gate, up) = (name("gate"), name("up"));
+        let linears = [(gate.clone(), inner), (up.clone(), inner)];
+        if self.can_fuse(&linears) {
+            let both = self.product(x, width, &linears, &name("gate_up"))?;
+            self.graph.node_with("Split", "", &[&both], &[&gate, &up], &[("axis", Int(-1))]);
+        } else {
+            for linear in &linears {
+                self.product(x, width, slice::from_ref(linear), &linear.0)?;
+            }
+        }
         let open = self.graph.node("Sigmoid", &[&gate], &[]);
         let gate = self.graph.node("Mul", &[&gate, &open], &[]);
         let gated = self.graph.node("Mul", &[&gate, &up], &[]);
-        let down = self.product(&gated, &name("ffn_down"), inner, width, &name("down"))?;
-        Ok(self.graph.node("Add", &[&x, &down], &[]))
+        self.product(&gated, inner, &[(name("down"), width)], &name("down"))
     }
 
     /// How many tokens each row has and the longest one, as the attention wants them; and how it turns keys and queries.
@@ -204,35 +221,31 @@ impl Planner<'_> {
         let pairs = head_size / 2;
         let has_factors = self.header.tensors.contains_key(ROPE_FACTORS);
         let factors = has_factors.then(|| self.shaped(ROPE_FACTORS, pairs, 1)).transpose()?;
-        let [cosines, sines] = ["cosines", "sines"].map(|name| {
-            let offset = self.place(context * pairs * 4);
-            self.graph.external(name, FLOAT, &[context, pairs], WEIGHTS, offset);
-            offset
-        });
+        let [cosines, sines] = ["cosines", "sines"].map(|name| self.constant(name, FLOAT, &[context, pairs]));
         let frequencies = RotaryFrequencies { pairs, base: rope_base, scaling: rope_factor, factors };
         self.pieces.push(Piece::RotaryTables { positions: context, frequencies, cosines, sines });
         Ok([last, longest, "cosines".to_owned(), "sines".to_owned()])
     }
 
-    fn embedding(&mut self) -> Result<Embedding, GgufError> {
+    /// The embedding, which is the head as well in a model that has none of its own.
+    fn embedding(&mut self) -> Result<Matrix, GgufError> {
         let tensor = self.tensor(EMBEDDING)?;
         let tensor = self.shaped(EMBEDDING, self.model.width, tensor.rows)?;
-        let scales = if tensor.format.is_float() || !tensor.columns.is_multiple_of(BLOCK) {
-            self.floats(EMBEDDING, &[tensor.rows, tensor.columns], &tensor);
-            None
-        } else {
-            Some(self.blocks(EMBEDDING, EMBEDDING_SCALES, &tensor, 8))
+        let storage = match Storage::of(&tensor) {
+            Storage::Floats => Storage::Floats,
+            // `Gather` takes whole bytes.
+            Storage::Blocks { .. } => Storage::Blocks { bits: 8, has_biases: false },
         };
-        Ok(Embedding { tensor, scales })
+        Ok(self.matrix(EMBEDDING.to_owned(), tensor.columns, vec![tensor], storage))
     }
 
     /// The rows of the embedding that the tokens stand for.
-    fn embedded(&mut self, embedding: &Embedding) -> String {
+    fn embedded(&mut self, embedding: &Matrix) -> String {
         let rows = [("axis", Int(0))];
         let Some(scales) = embedding.scales else {
             return self.graph.node("Gather", &[EMBEDDING, "input_ids"], &rows);
         };
-        let Tensor { columns, rows: vocabulary, .. } = embedding.tensor;
+        let Matrix { columns, rows: vocabulary, .. } = *embedding;
         // The same scales as those of the head, in another shape.
         self.graph.external("row_scales", FLOAT, &[vocabulary, columns / BLOCK, 1], WEIGHTS, scales);
         self.graph.integers("middle", INT64, &[], &[128]);
@@ -247,19 +260,10 @@ impl Planner<'_> {
         self.graph.node("Reshape", &[&numbers, "row_shape"], &[])
     }
 
-    /// The head of a model that has none of its own: its embedding.
-    fn tied_head(&mut self, x: &str, embedding: &Embedding) {
-        let Tensor { columns, rows, .. } = embedding.tensor;
-        match embedding.scales {
-            Some(_) => self.multiply_blocks(x, [EMBEDDING, EMBEDDING_SCALES], columns, rows, 8, "logits"),
-            None => self.multiply_floats(x, EMBEDDING, "logits"),
-        }
-    }
-
     fn norm(&mut self, x: &str, name: &str, width: u64) -> Result<String, GgufError> {
         let name = format!("{name}.weight");
         let tensor = self.shaped(&name, width, 1)?;
-        self.floats(&name, &[width], &tensor);
+        self.floats(&name, &[width], vec![tensor]);
         let attributes = [("axis", Int(-1)), ("epsilon", Float(self.model.epsilon))];
         Ok(self.graph.node("SimplifiedLayerNormalization", &[x, &name], &attributes))
     }
@@ -274,90 +278,6 @@ impl Planner<'_> {
         let x = self.graph.node("Reshape", &[x, &apart], &[]);
         let x = self.norm(&x, name, head_size)?;
         Ok(self.graph.node("Reshape", &[&x, &together], &[]))
-    }
-
-    /// `x` times the transposed weights, and the offsets where there are some.
-    fn product(
-        &mut self,
-        x: &str,
-        name: &str,
-        columns: u64,
-        rows: u64,
-        output: &str,
-    ) -> Result<String, GgufError> {
-        let (weight, bias) = (format!("{name}.weight"), format!("{name}.bias"));
-        let tensor = self.shaped(&weight, columns, rows)?;
-        let has_bias = self.header.tensors.contains_key(&bias);
-        let product = if has_bias { format!("{output}.product") } else { output.to_owned() };
-        if tensor.format.is_float() || !columns.is_multiple_of(BLOCK) {
-            self.floats(&weight, &[rows, columns], &tensor);
-            self.multiply_floats(x, &weight, &product);
-        } else {
-            let bits = if tensor.format == BlockFormat::Q4_0 { 4 } else { 8 };
-            let scales = format!("{name}.scales");
-            self.blocks(&weight, &scales, &tensor, bits);
-            self.multiply_blocks(x, [&weight, &scales], columns, rows, bits, &product);
-        }
-        if has_bias {
-            let tensor = self.shaped(&bias, rows, 1)?;
-            self.floats(&bias, &[rows], &tensor);
-            self.graph.node_with("Add", "", &[&product, &bias], &[output], &[]);
-        }
-        Ok(output.to_owned())
-    }
-
-    fn multiply_floats(&mut self, x: &str, weights: &str, output: &str) {
-        self.graph.node_with("FusedMatMul", MICROSOFT, &[x, weights], &[output], &[("transB", Int(1))]);
-    }
-
-    fn multiply_blocks(
-        &mut self,
-        x: &str,
-        [weights, scales]: [&str; 2],
-        columns: u64,
-        rows: u64,
-        bits: i64,
-        output: &str,
-    ) {
-        let attributes = [
-            ("K", Int(columns.cast_signed())),
-            ("N", Int(rows.cast_signed())),
-            ("bits", Int(bits)),
-            ("block_size", Int(BLOCK.cast_signed())),
-            // In integers of 8 bits: in floating point a token takes many times as long.
-            ("accuracy_level", Int(4)),
-        ];
-        self.graph.node_with("MatMulNBits", MICROSOFT, &[x, weights, scales], &[output], &attributes);
-    }
-
-    /// Adds a constant of floating-point numbers.
-    fn floats(&mut self, name: &str, dims: &[u64], tensor: &Tensor) {
-        let offset = self.place(tensor.rows * tensor.columns * 4);
-        self.graph.external(name, FLOAT, dims, WEIGHTS, offset);
-        self.pieces.push(Piece::Floats { tensor: tensor.clone(), offset });
-    }
-
-    /// Adds a constant of whole numbers, and one with their scales. Gives where these lie.
-    fn blocks(&mut self, name: &str, scales_name: &str, tensor: &Tensor, bits: i64) -> u64 {
-        let (rows, blocks) = (tensor.rows, tensor.columns / BLOCK);
-        let block_bytes = BLOCK * bits.cast_unsigned() / 8;
-        let offset = self.place(rows * blocks * block_bytes);
-        let scales = self.place(rows * blocks * 4);
-        self.graph.external(name, UINT8, &[rows, blocks, block_bytes], WEIGHTS, offset);
-        self.graph.external(scales_name, FLOAT, &[rows * blocks], WEIGHTS, scales);
-        self.pieces.push(Piece::Blocks {
-            tensor: tensor.clone(),
-            bits: bits.cast_unsigned(),
-            offset,
-            scales,
-        });
-        scales
-    }
-
-    fn place(&mut self, bytes: u64) -> u64 {
-        let offset = self.end;
-        self.end = (offset + bytes).next_multiple_of(PAGE);
-        offset
     }
 
     fn tensor(&self, name: &str) -> Result<Tensor, GgufError> {

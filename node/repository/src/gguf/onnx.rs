@@ -26,6 +26,7 @@ pub(super) enum Length {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Attribute {
     Int(i64),
+    Ints(&'static [u64]),
     Float(f32),
 }
 
@@ -65,6 +66,9 @@ impl OnnxGraph {
         for (name, value) in attributes {
             let value = match value {
                 Attribute::Int(value) => [number(3, value.cast_unsigned()), number(20, 2)].concat(),
+                Attribute::Ints(values) => {
+                    values.iter().flat_map(|value| number(8, *value)).chain(number(20, 7)).collect()
+                }
                 // The field `f` has four bytes.
                 Attribute::Float(value) => {
                     [varint(2 << 3 | 5), value.to_le_bytes().to_vec(), number(20, 1)].concat()
@@ -85,8 +89,15 @@ impl OnnxGraph {
         self.constant(name, element, dims, &message(9, &bytes.collect::<Vec<_>>()));
     }
 
-    /// Adds a constant whose bytes lie in the file beside the model.
-    pub(super) fn external(&mut self, name: &str, element: u64, dims: &[u64], file: &str, offset: u64) {
+    /// Adds a constant whose bytes lie in the file beside the model, and gives how many they are.
+    pub(super) fn external(
+        &mut self,
+        name: &str,
+        element: u64,
+        dims: &[u64],
+        file: &str,
+        offset: u64,
+    ) -> u64 {
         let bytes = dims.iter().product::<u64>() * if element == FLOAT { 4 } else { 1 };
         let entry = |key: &str, value: &str| message(13, &[text(1, key), text(2, value)].concat());
         let place = [
@@ -96,6 +107,7 @@ impl OnnxGraph {
             number(14, 1),
         ];
         self.constant(name, element, dims, &place.concat());
+        bytes
     }
 
     fn constant(&mut self, name: &str, element: u64, dims: &[u64], content: &[u8]) {

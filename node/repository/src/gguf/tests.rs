@@ -204,3 +204,20 @@ fn without_a_cache_nothing_stays() {
     drop(converted);
     assert!(!graph.exists());
 }
+
+#[test]
+fn products_of_one_input_are_fused_unless_they_are_stored_differently() {
+    let mut header = Header::parse(SPELL, SPELL.len() as u64).unwrap();
+    let architecture = Architecture::of(&header).unwrap();
+    let count = |header: &Header, operator: &str| {
+        let model = graph::plan(header, &architecture).unwrap().model;
+        let field = crate::protobuf::message(4, operator.as_bytes());
+        model.windows(field.len()).filter(|bytes| *bytes == field).count() as u64
+    };
+    let fused = count(&header, "MatMulNBits");
+    assert_eq!(fused, 4 * architecture.layers + 1);
+
+    header.tensors.get_mut("blk.0.attn_v.weight").unwrap().format = BlockFormat::Q4_0;
+    header.tensors.get_mut("blk.0.ffn_up.weight").unwrap().format = BlockFormat::Q4_1;
+    assert_eq!((count(&header, "MatMulNBits"), count(&header, "AveragePool")), (fused + 3, 1));
+}

@@ -3,15 +3,17 @@
 //! | in the file | in the graph |
 //! |---|---|
 //! | `F32`, `F16`, `BF16` | the same numbers, in 32 bits |
-//! | `Q4_0`, `Q8_0` | the same whole numbers and scales |
-//! | all others | whole numbers of 8 bits, with a scale for every 32 |
+//! | `Q4_0` | the same integers of 4 bits, and scales |
+//! | `Q4_1`, `Q4_K` | the same integers of 4 bits, scales and biases |
+//! | `Q5_0`, `Q8_0`, `IQ4_NL`, `IQ4_XS` | the same integers in 8 bits, and scales |
+//! | all others | rounded to integers of 8 bits, with a scale for every 32 |
 //!
 //! Some rows at a time: a model is larger than the memory that may be taken for this.
 
 use std::{fs::File, io, os::unix::fs::FileExt as _};
 
 use super::{
-    blocks::BlockFormat,
+    blocks::{BlockFormat, Group},
     graph::{BLOCK, Piece, RotaryFrequencies},
     header::Tensor,
 };
@@ -39,14 +41,15 @@ pub(super) fn write(piece: &Piece, from: &File, to: &File) -> io::Result<()> {
                 Ok(())
             })
         }
-        Piece::Blocks { tensor, bits, offset, scales } => {
-            let (mut at, mut scales_at) = (*offset, *scales);
+        Piece::Blocks { tensor, bits, offset, scales, biases } => {
+            let (mut at, mut scales_at, mut biases_at) = (*offset, *scales, *biases);
             let mut blocks = Blocks::default();
             read(tensor, from, |rows| {
                 blocks.fill(tensor.format, *bits, rows);
                 to.write_all_at(&blocks.numbers, at)?;
                 at += blocks.numbers.len() as u64;
                 scales_at = write_floats(to, &blocks.scales, scales_at)?;
+                biases_at = biases_at.map(|at| write_floats(to, &blocks.biases, at)).transpose()?;
                 Ok(())
             })
         }
@@ -114,6 +117,8 @@ impl RotaryFrequencies {
 struct Blocks {
     numbers: Vec<u8>,
     scales: Vec<f32>,
+    /// What is added to each weight of a block of 4 bits.
+    biases: Vec<f32>,
     values: Vec<f32>,
 }
 
@@ -121,57 +126,52 @@ impl Blocks {
     fn fill(&mut self, format: BlockFormat, bits: u64, bytes: &[u8]) {
         self.numbers.clear();
         self.scales.clear();
-        let blocks = bytes.chunks_exact(format.bytes() as usize);
-        match (format, bits) {
-            (BlockFormat::Q4_0, 4) => blocks.for_each(|block| {
-                self.scales.push(scale(block));
-                // The file has the first and the second half of a block beside each other, the graph neighbours.
-                let half = |bytes: &[u8], shift: u8| -> [u8; 8] {
-                    std::array::from_fn(|at| {
-                        bytes[2 * at] >> shift & 15 | (bytes[2 * at + 1] >> shift & 15) << 4
-                    })
-                };
-                self.numbers.extend(half(&block[2..], 0));
-                self.numbers.extend(half(&block[2..], 4));
-            }),
-            (BlockFormat::Q4_0, _) => blocks.for_each(|block| {
-                self.scales.push(scale(block));
-                self.numbers.extend(block[2..].iter().map(|byte| (byte & 15) + MIDDLE_8 - MIDDLE_4));
-                self.numbers.extend(block[2..].iter().map(|byte| (byte >> 4) + MIDDLE_8 - MIDDLE_4));
-            }),
-            (BlockFormat::Q8_0, _) => blocks.for_each(|block| {
-                self.scales.push(scale(block));
-                self.numbers.extend(block[2..].iter().map(|byte| byte.wrapping_add(MIDDLE_8)));
-            }),
-            _ => {
-                self.values.clear();
-                format.read(bytes, &mut self.values);
-                for values in self.values.chunks_exact(BLOCK as usize) {
-                    let largest = values.iter().fold(0_f32, |largest, value| largest.max(value.abs()));
-                    let scale = largest / 127.0;
-                    let inverse = if scale > 0.0 { scale.recip() } else { 0.0 };
-                    self.scales.push(scale);
-                    let whole = values.iter().map(|value| (value * inverse).round() as i8);
-                    self.numbers.extend(whole.map(|value| value.cast_unsigned().wrapping_add(MIDDLE_8)));
-                }
+        self.biases.clear();
+        if bits == 4 {
+            // Integers with a bias count from 0, and `MatMulNBits` subtracts the middle from them.
+            let shift = if format.is_symmetric() { MIDDLE_4 } else { 0 };
+            let stored = |integer: i8| integer.cast_unsigned().wrapping_add(shift);
+            for Group { scale, bias, integers } in format.groups(bytes) {
+                self.scales.push(scale);
+                self.biases.push(bias + scale * f32::from(MIDDLE_4 - shift));
+                let pairs = integers.chunks_exact(2);
+                self.numbers.extend(pairs.map(|pair| stored(pair[0]) | stored(pair[1]) << 4));
+            }
+        } else if format.is_symmetric() {
+            for Group { scale, integers, .. } in format.groups(bytes) {
+                self.scales.push(scale);
+                self.numbers.extend(integers.map(stored_in_8_bits));
+            }
+        } else {
+            self.values.clear();
+            format.read(bytes, &mut self.values);
+            for values in self.values.chunks_exact(BLOCK as usize) {
+                let largest = values.iter().fold(0_f32, |largest, value| largest.max(value.abs()));
+                let scale = largest / 127.0;
+                let inverse = if scale > 0.0 { scale.recip() } else { 0.0 };
+                self.scales.push(scale);
+                let rounded = values.iter().map(|value| (value * inverse).round() as i8);
+                self.numbers.extend(rounded.map(stored_in_8_bits));
             }
         }
     }
 }
 
-fn scale(block: &[u8]) -> f32 {
-    half::f16::from_le_bytes([block[0], block[1]]).to_f32()
+fn stored_in_8_bits(integer: i8) -> u8 {
+    integer.cast_unsigned().wrapping_add(MIDDLE_8)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// What `MatMulNBits` makes of the blocks.
+    /// What the graph makes of the blocks.
     fn values(blocks: &Blocks, bits: u64) -> Vec<f32> {
         let scaled = |(number, at): (u8, usize)| {
             let middle = if bits == 4 { MIDDLE_4 } else { MIDDLE_8 };
-            (f32::from(number) - f32::from(middle)) * blocks.scales[at / BLOCK as usize]
+            let block = at / BLOCK as usize;
+            let bias = blocks.biases.get(block).unwrap_or(&0.0);
+            (f32::from(number) - f32::from(middle)) * blocks.scales[block] + bias
         };
         let numbers: Vec<u8> = match bits {
             4 => blocks.numbers.iter().flat_map(|byte| [byte & 15, byte >> 4]).collect(),
@@ -186,6 +186,11 @@ mod tests {
             (BlockFormat::Q4_0, 4, 0.0),
             (BlockFormat::Q4_0, 8, 0.0),
             (BlockFormat::Q8_0, 8, 0.0),
+            (BlockFormat::Q5_0, 8, 0.0),
+            (BlockFormat::Iq4Nl, 8, 0.0),
+            (BlockFormat::Iq4Xs, 8, 0.0),
+            (BlockFormat::Q4_1, 4, f32::EPSILON),
+            (BlockFormat::Q4K, 4, f32::EPSILON),
             (BlockFormat::Q4_1, 8, 0.5 / 127.0),
             (BlockFormat::Q6K, 8, 0.5 / 127.0),
         ] {
@@ -193,7 +198,7 @@ mod tests {
             for block in bytes.chunks_exact_mut(format.bytes() as usize) {
                 let scale = if format == BlockFormat::Q6K { 208 } else { 0 };
                 block[scale..scale + 2].copy_from_slice(&half::f16::from_f32(0.01).to_le_bytes());
-                if format == BlockFormat::Q4_1 {
+                if matches!(format, BlockFormat::Q4_1 | BlockFormat::Q4K) {
                     block[2..4].copy_from_slice(&half::f16::from_f32(-0.07).to_le_bytes());
                 }
             }
@@ -201,6 +206,7 @@ mod tests {
             format.read(&bytes, &mut expected);
             let mut blocks = Blocks::default();
             blocks.fill(format, bits, &bytes);
+            assert_eq!(values(&blocks, bits).len(), expected.len());
             let largest = expected.iter().fold(0_f32, |largest, value| largest.max(value.abs()));
             for (value, expected) in values(&blocks, bits).into_iter().zip(expected) {
                 assert!(

@@ -1,0 +1,179 @@
+//! Products with weight matrices: how each is stored, and which are fused.
+//!
+//! A decode step reads every weight once, so its time follows their bytes and the number of operators. Matrices with the same
+//! input are therefore stacked into one, and integers of 4 bits stay in 4 bits.
+
+use super::{BLOCK, Piece, Planner};
+use crate::gguf::{
+    GgufError, WEIGHTS,
+    blocks::BlockFormat,
+    header::Tensor,
+    onnx::{
+        Attribute::{Float, Int, Ints},
+        FLOAT, MICROSOFT, UINT8,
+    },
+};
+
+/// How the graph holds a matrix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Storage {
+    Floats,
+    /// Integers with a scale for each block, and perhaps a bias.
+    Blocks {
+        bits: u64,
+        has_biases: bool,
+    },
+}
+
+impl Storage {
+    pub(super) fn of(tensor: &Tensor) -> Self {
+        match tensor.format {
+            format if format.is_float() || !tensor.columns.is_multiple_of(BLOCK) => Self::Floats,
+            BlockFormat::Q4_0 => Self::Blocks { bits: 4, has_biases: false },
+            BlockFormat::Q4_1 | BlockFormat::Q4K => Self::Blocks { bits: 4, has_biases: true },
+            _ => Self::Blocks { bits: 8, has_biases: false },
+        }
+    }
+}
+
+/// Constants of the graph that hold one or more tensors, row after row.
+pub(super) struct Matrix {
+    pub(super) name: String,
+    pub(super) rows: u64,
+    pub(super) columns: u64,
+    pub(super) storage: Storage,
+    /// Where its scales lie, if it has some.
+    pub(super) scales: Option<u64>,
+}
+
+/// A linear layer of the file: its name without `.weight`, and its rows.
+pub(super) type Linear = (String, u64);
+
+impl Planner<'_> {
+    /// Whether one product can compute these layers. Mixed quantisations, such as `Q4_K_M`, keep some of them in more bits.
+    pub(super) fn can_fuse(&self, layers: &[Linear]) -> bool {
+        let kind = |(name, _): &Linear| {
+            let storage = self.header.tensors.get(&format!("{name}.weight")).map(Storage::of);
+            (storage, self.has_bias(name))
+        };
+        layers.windows(2).all(|pair| kind(&pair[0]) == kind(&pair[1]))
+    }
+
+    /// `x` times the transposed weights plus the bias, of one layer or of several that [can be fused](Self::can_fuse): their
+    /// results follow each other in the last dimension.
+    pub(super) fn product(
+        &mut self,
+        x: &str,
+        columns: u64,
+        layers: &[Linear],
+        output: &str,
+    ) -> Result<String, GgufError> {
+        let (mut weights, mut biases) = (Vec::new(), Vec::new());
+        for (name, rows) in layers {
+            weights.push(self.shaped(&format!("{name}.weight"), columns, *rows)?);
+            if self.has_bias(name) {
+                biases.push(self.shaped(&format!("{name}.bias"), *rows, 1)?);
+            }
+        }
+        let storage = weights.first().map_or(Storage::Floats, Storage::of);
+        let matrix = self.matrix(format!("{output}.weight"), columns, weights, storage);
+        if biases.is_empty() {
+            self.multiply(x, &matrix, output);
+        } else {
+            let (product, bias) = (format!("{output}.product"), format!("{output}.bias"));
+            self.multiply(x, &matrix, &product);
+            self.floats(&bias, &[matrix.rows], biases);
+            self.graph.node_with("Add", "", &[&product, &bias], &[output], &[]);
+        }
+        Ok(output.to_owned())
+    }
+
+    fn has_bias(&self, layer: &str) -> bool {
+        self.header.tensors.contains_key(&format!("{layer}.bias"))
+    }
+
+    /// Adds the constants of a matrix.
+    pub(super) fn matrix(
+        &mut self,
+        name: String,
+        columns: u64,
+        tensors: Vec<Tensor>,
+        storage: Storage,
+    ) -> Matrix {
+        let rows = tensors.iter().map(|tensor| tensor.rows).sum();
+        let Storage::Blocks { bits, has_biases } = storage else {
+            self.floats(&name, &[rows, columns], tensors);
+            return Matrix { name, rows, columns, storage, scales: None };
+        };
+        let (blocks, block_bytes) = (columns / BLOCK, BLOCK * bits / 8);
+        let offset = self.constant(&name, UINT8, &[rows, blocks, block_bytes]);
+        let scales = self.constant(&format!("{name}.scales"), FLOAT, &[rows * blocks]);
+        let biases = has_biases.then(|| self.constant(&format!("{name}.biases"), FLOAT, &[rows, blocks]));
+        let mut first = 0;
+        for tensor in tensors {
+            let next = first + tensor.rows * blocks;
+            self.pieces.push(Piece::Blocks {
+                tensor,
+                bits,
+                offset: offset + first * block_bytes,
+                scales: scales + first * 4,
+                biases: biases.map(|biases| biases + first * 4),
+            });
+            first = next;
+        }
+        Matrix { name, rows, columns, storage, scales: Some(scales) }
+    }
+
+    /// Adds a constant of floating-point numbers, with one tensor behind the other.
+    pub(super) fn floats(&mut self, name: &str, dims: &[u64], tensors: Vec<Tensor>) {
+        let mut offset = self.constant(name, FLOAT, dims);
+        for tensor in tensors {
+            let bytes = tensor.rows * tensor.columns * 4;
+            self.pieces.push(Piece::Floats { tensor, offset });
+            offset += bytes;
+        }
+    }
+
+    /// Adds a constant behind the others in their file, and gives where it lies.
+    pub(super) fn constant(&mut self, name: &str, element: u64, dims: &[u64]) -> u64 {
+        /// Where constants begin in their file: at a page of memory, which it is mapped to.
+        const PAGE: u64 = 4096;
+        let offset = self.end;
+        let bytes = self.graph.external(name, element, dims, WEIGHTS, offset);
+        self.end = (offset + bytes).next_multiple_of(PAGE);
+        offset
+    }
+
+    /// `x` times the transposed matrix.
+    pub(super) fn multiply(&mut self, x: &str, matrix: &Matrix, output: &str) {
+        let Matrix { name, rows, columns, storage, .. } = matrix;
+        let transposed = ("transB", Int(1));
+        let Storage::Blocks { bits, has_biases } = *storage else {
+            self.graph.node_with("FusedMatMul", MICROSOFT, &[x, name], &[output], &[transposed]);
+            return;
+        };
+        let attributes = [
+            ("K", Int(columns.cast_signed())),
+            ("N", Int(rows.cast_signed())),
+            ("bits", Int(bits.cast_signed())),
+            ("block_size", Int(BLOCK.cast_signed())),
+            // In integers of 8 bits: in floating point a token takes many times as long.
+            ("accuracy_level", Int(4)),
+        ];
+        let inputs = [x, name, &format!("{name}.scales")];
+        if !has_biases {
+            self.graph.node_with("MatMulNBits", MICROSOFT, &inputs, &[output], &attributes);
+            return;
+        }
+        // `MatMulNBits` has no fast kernel for zero points that are fractions. A block's bias adds itself times the sum of
+        // the block's inputs, which is a second product of one 32nd of the size.
+        let (scaled, biased) = (format!("{output}.scaled"), format!("{output}.biased"));
+        self.graph.node_with("MatMulNBits", MICROSOFT, &inputs, &[&scaled], &attributes);
+        let block = Ints(&[BLOCK]);
+        let means = self.graph.node("AveragePool", &[x], &[("kernel_shape", block), ("strides", block)]);
+        let attributes = [transposed, ("alpha", Float(BLOCK as f32))];
+        let biases = format!("{name}.biases");
+        self.graph.node_with("FusedMatMul", MICROSOFT, &[&means, &biases], &[&biased], &attributes);
+        self.graph.node_with("Add", "", &[&scaled, &biased], &[output], &[]);
+    }
+}
