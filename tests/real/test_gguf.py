@@ -19,6 +19,8 @@ KINDS: dict[str, tuple[dict, float]] = {
     "qwen-3": ({"family": "qwen3", "pre": "qwen2"}, 0.002),
     "eight-bits": ({"family": "qwen3", "pre": "qwen2", "form": FORMS.Q8_0}, 4.0),
     "four-bits": ({"family": "llama", "pre": "smollm", "form": FORMS.Q4_0}, 4.0),
+    "four-bits-with-biases": ({"family": "qwen2", "pre": "qwen2", "form": FORMS.Q4_1}, 4.0),
+    "five-bits": ({"family": "llama", "pre": "smollm", "form": FORMS.Q5_0}, 4.0),
 }
 SMOL = "smollm2-gguf"
 
@@ -102,5 +104,5 @@ def test_a_published_file_answers_as_in_llama_cpp(node):
     llama = Llama(next((ROOT / "models/real" / SMOL).glob("*.gguf")))
     found = sorted(differences(node, SMOL, llama, 2000))
     assert len(found) > len(texts()) / 2
-    # Both round what they multiply to eight bits, each in its own way: 0.15 in the middle and 0.53 at most were measured.
+    # Both round what they multiply to eight bits, each in its own way: 0.15 in the middle and 0.59 at most were measured.
     assert found[len(found) // 2] <= 0.3 and found[-1] <= 1.0, found
