@@ -1,14 +1,10 @@
 //! Texts by a language model, beside other servers with the same weights and threads.
 //!
 //! All are asked by OpenAI's completions, without streaming, for texts of a fixed length. What counts are tokens per second
-//! of all callers together; for a long prompt with one token behind it, prompts per second. Then, how long a text that is being
-//! written stands still when a prompt joins that nearly fills the context.
+//! of all callers together; for a long prompt with one token behind it, prompts per second. `--only gap` measures how long a text
+//! that is being written stands still when a prompt joins that nearly fills the context.
 
-use std::{
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fs::File, io::Write as _, net::SocketAddr, path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, bail};
 use hdrhistogram::Histogram;
@@ -27,7 +23,7 @@ use crate::{
     member::{self, now},
 };
 
-/// The model, as `just models smollm2` makes it.
+/// The name that the model is served under.
 const MODEL: &str = "smollm2";
 
 /// How long the model may take to load.
@@ -48,10 +44,13 @@ pub(crate) struct Args {
     /// Pairs of rounds per case; the medians are printed
     #[arg(long, default_value_t = 5)]
     pub(crate) pairs: usize,
-    /// Texts of each caller in one round
-    #[arg(long, default_value_t = 2)]
-    pub(crate) texts: usize,
-    /// Only the cases whose names begin so: `4`, `prompt`, `gap`
+    /// The model's folder, with a GGUF file or with a version of ONNX
+    #[arg(long)]
+    pub(crate) model: PathBuf,
+    /// Texts of each caller in one round [default: as many as take a second or two]
+    #[arg(long)]
+    pub(crate) texts: Option<usize>,
+    /// Only the cases whose names begin so: `4`, `prompt`; or `gap`, which takes a minute and is not run otherwise
     #[arg(long)]
     pub(crate) only: Option<String>,
     /// The `lineside` binary [default: beside this one]
@@ -63,7 +62,7 @@ pub(crate) struct Args {
     /// Another server, as NAME=ADDRESS; tests/bench/peers/generate starts some
     #[arg(long, value_name = "NAME=ADDRESS")]
     pub(crate) peer: Vec<String>,
-    /// Write everything that was measured to this file, as JSON
+    /// Append everything that was measured to this file, as a line of JSON
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
 }
@@ -73,30 +72,28 @@ pub(crate) struct Args {
 struct Case {
     name: &'static str,
     callers: usize,
+    /// Texts of each caller in one round.
+    texts: usize,
     /// Words of the prompt: about as many tokens.
     words: usize,
     max_tokens: u32,
 }
 
 const CASES: [Case; 4] = [
-    Case { name: "1 caller", callers: 1, words: 20, max_tokens: 64 },
-    Case { name: "4 callers", callers: 4, words: 20, max_tokens: 64 },
-    Case { name: "8 callers", callers: 8, words: 20, max_tokens: 64 },
-    Case { name: "prompt of 200 words", callers: 1, words: 200, max_tokens: 1 },
+    Case { name: "1 caller", callers: 1, texts: 3, words: 20, max_tokens: 64 },
+    Case { name: "4 callers", callers: 4, texts: 1, words: 20, max_tokens: 64 },
+    Case { name: "8 callers", callers: 8, texts: 1, words: 20, max_tokens: 64 },
+    Case { name: "prompt of 200 words", callers: 1, texts: 1, words: 200, max_tokens: 1 },
 ];
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     print_machine();
     let binary = member::binary(args.lineside.clone())?;
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../models/real").join(MODEL);
-    if !folder.exists() {
-        bail!("{} is not there: `just models {MODEL}` makes it", folder.display());
-    }
     let library = match &args.onnxruntime {
         Some(library) => library.clone(),
         None => lineside_node::runtime::find(None)?.path,
     };
-    let up = Up::start(&binary, &library, &[(MODEL, &folder)])?;
+    let up = Up::start(&binary, &library, &[(MODEL, &args.model)])?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let until = now() + READY_WITHIN;
     while let Err(error) = runtime.block_on(text(up.http(), &prompt(0, 5), 1)) {
@@ -114,7 +111,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             to,
             pids,
             case,
-            texts: args.texts,
+            texts: args.texts.unwrap_or(case.texts),
             // llama.cpp remembers the prompts of earlier cases, and would not read them again.
             asked: number * PROMPTS_PER_CASE,
         };
@@ -125,15 +122,18 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
             ratios.push(pairs(case.name, &mut ours, &mut theirs, args.pairs)?);
             ratios.last().into_iter().for_each(print);
         }
-        ratios.push(null_pair(case.name, &mut ours, args.pairs)?);
-        ratios.last().into_iter().for_each(print);
+        // The noise is measured once, in the case that is least steady.
+        if number == 1 || args.only.is_some() {
+            ratios.push(null_pair(case.name, &mut ours, args.pairs)?);
+            ratios.last().into_iter().for_each(print);
+        }
     }
     let mut servers = vec![("lineside", up.http())];
     for peer in &args.peer {
         let (name, address) = peer.split_once('=').context("--peer is NAME=ADDRESS")?;
         servers.push((name, address.parse()?));
     }
-    for (name, to) in servers.into_iter().filter(|_| wanted("gap")) {
+    for (name, to) in servers.into_iter().filter(|_| args.only.is_some() && wanted("gap")) {
         let gap = match runtime.block_on(gap(to, args.pairs)) {
             // GenAI ends the running text before it answers the prompt: that is no failure of the benchmark.
             Err(error) if to != up.http() => {
@@ -147,7 +147,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
         );
     }
     if let Some(path) = &args.json {
-        std::fs::write(path, serde_json::to_vec_pretty(&ratios)?)?;
+        let mut file = File::options().create(true).append(true).open(path)?;
+        writeln!(file, "{}", json!({"model": args.model, "ratios": ratios}))?;
     }
     Ok(())
 }
