@@ -13,6 +13,8 @@ use std::{
 
 use hyper::body::{Body, Frame};
 
+type FrameResult<B> = Result<Frame<<B as Body>::Data>, <B as Body>::Error>;
+
 thread_local! {
     /// Whether this thread's next wake-up is intercepted. Those from other threads always arrive.
     static INTERCEPTS: Cell<bool> = const { Cell::new(false) };
@@ -27,7 +29,7 @@ pub fn skippable(task: &Waker) -> Waker {
 pub(crate) fn poll_frame<B: Body + Unpin>(
     body: &mut B,
     cx: &mut Context<'_>,
-) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+) -> Poll<Option<FrameResult<B>>> {
     let _ends = Interception;
     INTERCEPTS.set(true);
     let frame = Pin::new(&mut *body).poll_frame(cx);
