@@ -61,6 +61,8 @@ use tokio::time::Instant;
 
 pub use implied::TaskModel;
 pub use kind::{TaskRequest, check_sections, effective_settings, imply_task, sample_settings, schema};
+#[doc(hidden)]
+pub use predict::is_read_in_place as is_bmp_read_in_place;
 pub use report::split_report;
 #[doc(hidden)]
 pub use table::rejection as table_rejection;

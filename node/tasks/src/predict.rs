@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   at load:   model.toml + `sources` ─> `complete` ─> `validate` ─> `input`, a decoder ─> probe
-//!   a request: `image` ─> `geometry` ─> `resample` ─> `pixels` ─> session ─> the decoder ─> JSON
+//!   a request: `image`, `bmp` ─> `raster` ─> `geometry` ─> `resample` ─> `pixels` ─> session ─> the decoder ─> JSON
 //! ```
 //!
 //! The decoders are `classification`, `detection`, `anomaly` and `embedding`.
@@ -10,6 +10,7 @@
 //! **Invariant:** a verdict depends on the model's settings alone. A request's parameters change only what is listed.
 
 mod anomaly;
+mod bmp;
 mod boxes;
 mod classification;
 mod complete;
@@ -23,11 +24,13 @@ mod input;
 mod labels;
 mod masks;
 mod pixels;
+mod raster;
 mod resample;
 mod response;
 mod rotated;
 mod rows;
 pub(crate) mod settings;
+mod simd;
 mod sources;
 mod validate;
 mod verdict;
@@ -43,6 +46,7 @@ use lineside_wire::{
     bytes_tensor, task_kind,
 };
 
+pub use self::image::is_read_in_place;
 pub(crate) use self::settings::Predict;
 use self::{
     anomaly::AnomalyDetector, classification::Classifier, detection::Detector, geometry::Placement,
@@ -210,7 +214,7 @@ impl Handler for Predictor {
         let black = Image { width, height, channels: 1, bytes: vec![0; width as usize * height as usize] };
         let run = self
             .input
-            .tensors(&black)
+            .tensors(&black.into(), 1)
             .and_then(|(inputs, placement)| Ok((numbers(&turn.run(&inputs, &self.outputs, 1)?)?, placement)));
         // A model that fails on a black image, or divides by its contrast, may do well with real ones.
         let (outputs, placement) = match run {
@@ -287,9 +291,11 @@ impl Predictor {
         options: Options,
         turn: &mut TaskContext<'_>,
     ) -> Result<Vec<Tensor>, TaskError> {
+        let threads = 1;
         let (inputs, placement) = turn.prepare(|| {
             let files = bytes_elements(element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
-            self.input.tensors(&image::decode(files[0], self.input.is_gray()).map_err(TaskError::Sent)?)
+            let image = image::decode(files[0], self.input.is_gray()).map_err(TaskError::Sent)?;
+            self.input.tensors(&image, threads)
         })?;
         let outputs = turn.run(&inputs, &self.outputs, 1)?;
         turn.finish(|| {

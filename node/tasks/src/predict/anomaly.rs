@@ -176,8 +176,9 @@ mod tests {
     #[test]
     fn heat_map_is_a_gray_png() {
         let response = parsed(decoded(0.1, 0.0, Options { heatmap: true, ..Options::default() }));
-        let image =
-            decode(&STANDARD.decode(response["heatmap"]["png"].as_str().unwrap()).unwrap(), true).unwrap();
+        let image = decode(&STANDARD.decode(response["heatmap"]["png"].as_str().unwrap()).unwrap(), true)
+            .unwrap()
+            .to_image();
         assert_eq!((image.width, image.bytes), (3, vec![0, 51, 255]));
     }
 }

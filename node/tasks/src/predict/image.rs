@@ -17,7 +17,10 @@ use image::{
 use lineside_node_repository::clipped;
 use lineside_node_runtime::backend::guarded;
 
-use super::pixels::{Image, brightness};
+use super::{
+    bmp,
+    raster::{Format, Raster},
+};
 
 /// Most pixels of an image: beyond the sensors of the line (a 45 megapixel camera fits), and a bound for memory, of
 /// which decoding takes up to ten bytes a pixel.
@@ -38,12 +41,13 @@ const COMPLAINT_CHARS_MAX: usize = 200;
 
 /// Decodes a file: upright as its orientation says, 8 bits a channel, each pixel with the colour that it has whether it can
 /// be seen or not, as OpenCV and Pillow read it for training. `gray` is for who needs the brightness alone.
+/// An uncompressed BMP file is not copied.
 ///
 /// # Errors
 /// In words for who sent it.
-pub(crate) fn decode(file: &[u8], gray: bool) -> Result<Image, String> {
+pub(crate) fn decode(file: &[u8], gray: bool) -> Result<Raster<'_>, String> {
     // A decoder that panics on a file is that file's fault alone.
-    guarded(|| decode_file(file, gray)).unwrap_or_else(|panic| {
+    guarded(|| Ok(Raster { as_gray: gray, ..decode_file(file)? })).unwrap_or_else(|panic| {
         Err(format!("the image cannot be decoded: {}", clipped(&panic, COMPLAINT_CHARS_MAX)))
     })
 }
@@ -58,7 +62,26 @@ pub(crate) fn encode_gray_png([width, height]: [u32; 2], bytes: &[u8]) -> Result
     written.map(|()| file).map_err(|error| error.to_string())
 }
 
-fn decode_file(file: &[u8], gray: bool) -> Result<Image, String> {
+/// For the fuzz target: whether these bytes are a BMP file that is read in place.
+///
+/// # Panics
+/// The general decoder rejects that file, or finds other pixels in it.
+pub fn is_read_in_place(file: &[u8]) -> bool {
+    let Ok(decoder) = BmpDecoder::new(Cursor::new(file)) else { return false };
+    let Some(in_place) = bmp::raster(file, decoder.dimensions().into(), decoder.get_palette()) else {
+        return false;
+    };
+    let general = pixels("BMP", decoder).expect("a file that is read in place is valid");
+    // The general decoder widens a gray palette to colour.
+    for as_gray in [in_place.channels() == 1, true] {
+        let [ours, theirs] =
+            [&in_place, &general].map(|raster| Raster { as_gray, ..raster.clone() }.to_image());
+        assert_eq!(ours, theirs);
+    }
+    true
+}
+
+fn decode_file(file: &[u8]) -> Result<Raster<'_>, String> {
     let mut limits = Limits::no_limits();
     limits.max_alloc = Some(DECODED_BYTES_MAX);
     if file.starts_with(b"\xff\xd8\xff") {
@@ -72,7 +95,7 @@ fn decode_file(file: &[u8], gray: bool) -> Result<Image, String> {
         if seen.is_none_or(|bytes| (bytes as u64) < blocks / 8) {
             return Err("the JPEG file ends early: a part of it was not sent".to_owned());
         }
-        pixels("JPEG", decoder, gray)
+        pixels("JPEG", decoder)
     } else if let Some(rest) = file.strip_prefix(b"\x89PNG\r\n\x1a\n") {
         // Before the decoder reads on: its first chunk says how large the image is.
         if let Some(size) = png_size(rest) {
@@ -82,17 +105,18 @@ fn decode_file(file: &[u8], gray: bool) -> Result<Image, String> {
         let decoder = PngDecoder::with_limits(Cursor::new(file), limits);
         let decoder = decoder.map_err(|error| broken("PNG", &error))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
-        pixels("PNG", decoder, gray)
+        pixels("PNG", decoder)
     } else if file.starts_with(b"BM") {
         let mut decoder = BmpDecoder::new(Cursor::new(file)).map_err(|error| broken("BMP", &error))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
         decoder.set_limits(limits).map_err(|error| broken("BMP", &error))?;
-        pixels("BMP", decoder, gray)
+        let in_place = bmp::raster(file, decoder.dimensions().into(), decoder.get_palette());
+        in_place.map_or_else(|| pixels("BMP", decoder), Ok)
     } else if file.starts_with(b"II*\0") || file.starts_with(b"MM\0*") {
         let mut decoder = TiffDecoder::new(Cursor::new(file)).map_err(|error| broken("TIFF", &error))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
         decoder.set_limits(limits).map_err(|error| broken("TIFF", &error))?;
-        pixels("TIFF", decoder, gray)
+        pixels("TIFF", decoder)
     } else {
         Err(format!("not a JPEG, PNG, BMP or TIFF: it begins with {}", beginning(file)))
     }
@@ -123,22 +147,19 @@ fn fits((width, height): (u32, u32), bytes: u64) -> Result<(), String> {
     Ok(())
 }
 
-fn pixels(kind: &str, mut decoder: impl ImageDecoder, gray: bool) -> Result<Image, String> {
+fn pixels(kind: &str, mut decoder: impl ImageDecoder) -> Result<Raster<'static>, String> {
     let orientation = decoder.orientation().map_err(|error| broken(kind, &error))?;
     let mut image = DynamicImage::from_decoder(decoder).map_err(|error| broken(kind, &error))?;
     image.apply_orientation(orientation);
-    let width = image.width();
-    let height = image.height();
-    let (channels, bytes) = if image.color().has_color() {
-        (3, image.into_rgb8().into_raw())
-    } else {
-        (1, image.into_luma8().into_raw())
+    let size = [image.width(), image.height()];
+    let (format, bytes) = match image {
+        DynamicImage::ImageRgba8(image) => (Format::Colour { step: 4, is_bgr: false }, image.into_raw()),
+        _ if image.color().has_color() => {
+            (Format::Colour { step: 3, is_bgr: false }, image.into_rgb8().into_raw())
+        }
+        _ => (Format::Gray, image.into_luma8().into_raw()),
     };
-    if channels == 3 && gray {
-        let bytes = bytes.as_chunks::<3>().0.iter().map(|colour| brightness(*colour)).collect();
-        return Ok(Image { width, height, channels: 1, bytes });
-    }
-    Ok(Image { width, height, channels, bytes })
+    Ok(Raster::packed(size, format, bytes))
 }
 
 /// Width and height out of the first chunk.
@@ -161,9 +182,10 @@ fn jpeg_pixels(file: &[u8]) -> Result<Option<usize>, String> {
         }
         match file.get(at..at + 4) {
             Some([0xff, 0xda, ..]) => {
+                // From the back, where the mark is in a whole file.
                 return Ok(file[at..]
                     .windows(2)
-                    .position(|pair| pair == [0xff, 0xd9])
+                    .rposition(|pair| pair == [0xff, 0xd9])
                     .map(|_| file.len() - at));
             }
             Some([0xff, _, high, low]) => at += 2 + usize::from(u16::from_be_bytes([*high, *low])),
@@ -225,6 +247,11 @@ mod tests {
     };
 
     use super::*;
+    use crate::predict::pixels::Image;
+
+    fn decode(file: &[u8], gray: bool) -> Result<Image, String> {
+        super::decode(file, gray).map(|raster| raster.to_image())
+    }
 
     fn png(width: u32, height: u32, color: ExtendedColorType, bytes: &[u8]) -> Vec<u8> {
         let mut file = Vec::new();
@@ -259,6 +286,7 @@ mod tests {
         assert_eq!((image.channels, image.bytes), (1, vec![7, 8]));
         let clear = png(2, 1, ExtendedColorType::Rgba8, &[200, 100, 50, 0, 200, 100, 50, 255]);
         assert_eq!(decode(&clear, false).unwrap().bytes, [200, 100, 50, 200, 100, 50], "as OpenCV reads it");
+        assert_eq!(decode(&clear, true).unwrap().bytes, [124, 124]);
         let half = png(1, 1, ExtendedColorType::La8, &[200, 128]);
         assert_eq!(decode(&half, false).unwrap().bytes, [200]);
         let deep: Vec<u8> = [0x8080_u16, 0xffff, 0].iter().flat_map(|value| value.to_ne_bytes()).collect();

@@ -7,7 +7,8 @@ use lineside_wire::{Datatype, Limits, Tensor, TensorSpec};
 
 use super::{
     geometry::{Geometry, INPUT_SIDE_MAX, Placement},
-    pixels::{Elements, Image},
+    pixels::Elements,
+    raster::Raster,
     resample::{interpolate, resample},
     settings::{Channels, CropRounding, Filter, Layout, Predict, Resize},
 };
@@ -93,7 +94,12 @@ impl Input {
         })
     }
 
-    pub(super) fn tensors(&self, image: &Image) -> Result<(Vec<Tensor>, Placement), TaskError> {
+    /// The model's inputs for an image, which is resized on at most `threads` threads.
+    pub(super) fn tensors(
+        &self,
+        image: &Raster<'_>,
+        threads: usize,
+    ) -> Result<(Vec<Tensor>, Placement), TaskError> {
         let placement = self.geometry.place([image.width, image.height]);
         let [width, height] = placement.input().map(u64::from);
         let tensor = |(index, spec): (usize, &TensorSpec)| {
@@ -106,7 +112,7 @@ impl Input {
                 let bytes = if self.filter == Filter::Float && spec.datatype != Datatype::Uint8 {
                     self.elements.of_floats(&interpolate(image, &placement, self.pad))
                 } else {
-                    self.elements.of(&resample(image, &placement, self.filter, self.pad))
+                    self.elements.of(&resample(image, &placement, self.filter, self.pad, threads))
                 };
                 (dims[usize::from(spec.shape.len() == 3)..].to_vec(), bytes)
             } else if spec.name == PIXEL_MASK {

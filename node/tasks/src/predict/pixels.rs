@@ -15,9 +15,11 @@ pub(crate) struct Image {
 }
 
 /// The brightness of a colour, as televisions without colour showed it (ITU-R BT.601) and as image libraries have it.
+#[inline]
 pub(crate) fn brightness([red, green, blue]: [u8; 3]) -> u8 {
     let sum = 299 * u32::from(red) + 587 * u32::from(green) + 114 * u32::from(blue) + 500;
-    (sum / 1000) as u8
+    // A division by 1,000, in two steps: vectors divide 16 bits far faster than 32.
+    ((sum / 8) as u16 / 125) as u8
 }
 
 /// How pixels become elements of an input tensor.
@@ -36,20 +38,16 @@ pub(crate) struct Elements {
 impl Elements {
     /// The image's elements as the input has them, little-endian.
     pub(crate) fn of(&self, image: &Image) -> Vec<u8> {
-        let count = self.channels.count();
-        let pixels = image.width as usize * image.height as usize;
-        let mut bytes = Vec::with_capacity(pixels * count * self.datatype.width().unwrap_or(1));
-        let tables: Vec<Vec<u8>> = (0..count).map(|channel| self.table(channel)).collect();
-        let width = self.datatype.width().unwrap_or(1);
-        let mut push = |pixel: usize, channel: usize| {
-            let value = usize::from(self.value(image, pixel, channel));
-            bytes.extend_from_slice(&tables[channel][value * width..(value + 1) * width]);
+        let scaled = |value: u8, channel: usize| {
+            (f32::from(value) * self.scale - self.mean[channel]) / self.std[channel]
         };
-        match self.layout {
-            Layout::Nchw => (0..count).for_each(|channel| (0..pixels).for_each(|pixel| push(pixel, channel))),
-            Layout::Nhwc => (0..pixels).for_each(|pixel| (0..count).for_each(|channel| push(pixel, channel))),
+        match self.datatype {
+            Datatype::Uint8 => self.look_up(image, |value, _| [value]),
+            Datatype::Fp16 => {
+                self.look_up(image, |value, channel| f16::from_f32(scaled(value, channel)).to_le_bytes())
+            }
+            _ => self.look_up(image, |value, channel| scaled(value, channel).to_le_bytes()),
         }
-        bytes
     }
 
     /// The same for RGB pixels with fractions, and an input of FP32 or FP16.
@@ -79,37 +77,82 @@ impl Elements {
         bytes
     }
 
-    fn value(&self, image: &Image, pixel: usize, channel: usize) -> u8 {
-        let at = pixel * image.channels;
-        if image.channels == 1 {
-            return image.bytes[at];
-        }
-        let [red, green, blue] = [image.bytes[at], image.bytes[at + 1], image.bytes[at + 2]];
-        match self.channels {
-            Channels::Rgb => [red, green, blue][channel],
-            Channels::Bgr => [blue, green, red][channel],
-            Channels::Gray => brightness([red, green, blue]),
-        }
-    }
-
-    /// The element of each of the 256 values that a pixel can have.
-    fn table(&self, channel: usize) -> Vec<u8> {
-        let mean = self.mean[channel];
-        let std = self.std[channel];
-        let element = |value: u8| (f32::from(value) * self.scale - mean) / std;
-        match self.datatype {
-            Datatype::Uint8 => (0..=u8::MAX).collect(),
-            Datatype::Fp16 => {
-                (0..=u8::MAX).flat_map(|value| f16::from_f32(element(value)).to_le_bytes()).collect()
+    /// Computes `element` once for each channel and each of the 256 values that a pixel can have.
+    fn look_up<const WIDTH: usize>(
+        &self,
+        image: &Image,
+        element: impl Fn(u8, usize) -> [u8; WIDTH],
+    ) -> Vec<u8> {
+        let count = self.channels.count();
+        let pixels = image.width as usize * image.height as usize;
+        let tables: Vec<[_; 256]> =
+            (0..count).map(|channel| std::array::from_fn(|value| element(value as u8, channel))).collect();
+        let (colours, _) = image.bytes.as_chunks::<3>();
+        let plane = |elements: &mut Vec<[u8; WIDTH]>, channel: usize| {
+            let element = |value: u8| tables[channel][usize::from(value)];
+            match self.channels {
+                _ if image.channels == 1 => elements.extend(image.bytes.iter().copied().map(element)),
+                Channels::Rgb => elements.extend(colours.iter().map(|colour| element(colour[channel]))),
+                Channels::Bgr => elements.extend(colours.iter().map(|colour| element(colour[2 - channel]))),
+                Channels::Gray => elements.extend(colours.iter().map(|colour| element(brightness(*colour)))),
             }
-            _ => (0..=u8::MAX).flat_map(|value| element(value).to_le_bytes()).collect(),
+        };
+        let mut planes = Vec::with_capacity(pixels * count);
+        (0..count).for_each(|channel| plane(&mut planes, channel));
+        if self.layout == Layout::Nchw || count == 1 {
+            return planes.into_flattened();
         }
+        let pixel = |at: usize| [planes[at], planes[pixels + at], planes[2 * pixels + at]];
+        (0..pixels).map(pixel).collect::<Vec<_>>().into_flattened().into_flattened()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::{collection::vec, prelude::*, sample::select, test_runner::RngSeed};
+
     use super::*;
+
+    /// Element by element.
+    fn reference(elements: &Elements, image: &Image) -> Vec<u8> {
+        let element = |pixel: usize, channel: usize| {
+            let colour = [0, 1, 2].map(|at| image.bytes[pixel * image.channels + at % image.channels]);
+            let value = match elements.channels {
+                Channels::Rgb => colour[channel],
+                Channels::Bgr => colour[2 - channel],
+                Channels::Gray => brightness(colour),
+            };
+            let scaled = (f32::from(value) * elements.scale - elements.mean[channel]) / elements.std[channel];
+            match elements.datatype {
+                Datatype::Uint8 => vec![value],
+                Datatype::Fp16 => f16::from_f32(scaled).to_le_bytes().to_vec(),
+                _ => scaled.to_le_bytes().to_vec(),
+            }
+        };
+        let (count, pixels) = (elements.channels.count(), image.bytes.len() / image.channels);
+        let at = |at: usize| match elements.layout {
+            Layout::Nchw => element(at % pixels, at / pixels),
+            Layout::Nhwc => element(at / count, at % count),
+        };
+        (0..pixels * count).flat_map(at).collect()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(36), ..ProptestConfig::default() })]
+
+        #[test]
+        fn elements_equal_those_of_the_reference(
+            bytes in vec(any::<u8>(), 30), depth in select(vec![1_u32, 3]),
+            channels in select(vec![Channels::Rgb, Channels::Bgr, Channels::Gray]),
+            layout in select(vec![Layout::Nchw, Layout::Nhwc]),
+            datatype in select(vec![Datatype::Uint8, Datatype::Fp16, Datatype::Fp32]),
+            scale in 0.001_f32..1.0, mean in vec(-1.0_f32..1.0, 3), std in vec(0.1_f32..2.0, 3),
+        ) {
+            let image = Image { width: 15 / depth, height: 2, channels: depth as usize, bytes };
+            let elements = Elements { channels, layout, datatype, scale, mean, std };
+            prop_assert_eq!(elements.of(&image), reference(&elements, &image));
+        }
+    }
 
     #[test]
     fn channels_and_layouts_are_as_the_model_wants_them() {

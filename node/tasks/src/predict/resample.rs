@@ -3,36 +3,45 @@
 //! The pixels equal Pillow's, or OpenCV's for [`Filter::Linear`], which takes the same fixed-point arithmetic and order
 //! of passes. Only the pixels inside the input are computed, so memory does not depend on the image's proportions.
 
-use std::{collections::VecDeque, f64::consts::PI};
+use std::{collections::VecDeque, f64::consts::PI, ops::Range, sync::Mutex, thread};
 
 use super::{
     geometry::{Axis, Placement},
     image::IMAGE_SIDE_MAX,
     pixels::Image,
+    raster::Raster,
     settings::Filter,
+    simd::{Horizontal, PILLOW_BITS, ROWS, Taps, vectorized, vertical},
 };
 
-/// Fractional bits of Pillow's weights.
-const PILLOW_BITS: u32 = 22;
+/// Least bytes for a thread to read. They take about 0.2 ms, a few times what it takes to start the thread.
+const THREAD_BYTES_MIN: f64 = 2e6;
 
 /// A weight of 1 in OpenCV.
 const OPENCV_ONE: f32 = 2048.0;
 
-/// The input as an image: `pad` where the image does not reach.
-pub(super) fn resample(image: &Image, placement: &Placement, filter: Filter, pad: [u8; 3]) -> Image {
-    let resized = match (filter, image.channels) {
-        (Filter::Linear | Filter::Float, _) => opencv_linear(image, placement),
-        (_, 1) => pillow::<1>(image, placement, filter),
-        (_, _) => pillow::<3>(image, placement, filter),
-    };
+/// The input as an image: `pad` where the image does not reach. A large image is split over up to `threads` threads,
+/// which changes no pixel.
+pub(super) fn resample(
+    image: &Raster<'_>,
+    placement: &Placement,
+    filter: Filter,
+    pad: [u8; 3],
+    threads: usize,
+) -> Image {
+    let channels = image.channels();
+    let resized = resize(image, placement, filter, useful_threads(placement, filter, channels, threads));
     let [width, height] = placement.input();
     let (columns, rows) = (placement.x.covered(), placement.y.covered());
     if (columns.len(), rows.len()) == (width as usize, height as usize) {
-        return Image { width, height, channels: image.channels, bytes: resized };
+        return Image { width, height, channels, bytes: resized };
     }
     // The padding has a colour even where the image is gray.
-    let resized =
-        if image.channels == 1 { resized.iter().flat_map(|gray| [*gray; 3]).collect() } else { resized };
+    let resized = if channels == 1 {
+        resized.iter().map(|gray| [*gray; 3]).collect::<Vec<_>>().into_flattened()
+    } else {
+        resized
+    };
     let mut bytes = pad.repeat(width as usize * height as usize);
     let targets = bytes.chunks_exact_mut(width as usize * 3).skip(rows.start as usize);
     for (target, source) in targets.zip(resized.chunks_exact(columns.len() * 3)) {
@@ -41,52 +50,76 @@ pub(super) fn resample(image: &Image, placement: &Placement, filter: Filter, pad
     Image { width, height, channels: 3, bytes }
 }
 
-/// What one new pixel takes from the old ones.
-struct Taps {
-    first: usize,
-    weights: Vec<i32>,
+fn useful_threads(placement: &Placement, filter: Filter, channels: usize, most: usize) -> usize {
+    let read = |axis: &Axis| {
+        let per_pixel = match filter {
+            Filter::Nearest => 1.0,
+            // Two neighbours, which are read one by one and so cost more.
+            Filter::Linear | Filter::Float => 3.0,
+            Filter::Bilinear | Filter::Bicubic | Filter::Lanczos => axis.step().max(1.0),
+        };
+        axis.covered().len() as f64 * per_pixel
+    };
+    let bytes = read(&placement.x) * read(&placement.y) * channels as f64;
+    ((bytes / THREAD_BYTES_MIN) as usize).min(most).max(1)
 }
 
-/// Columns first, then rows, rounded to 8 bits in between. The constant keeps a pixel in registers.
-fn pillow<const CHANNELS: usize>(image: &Image, placement: &Placement, filter: Filter) -> Vec<u8> {
-    let (columns, rows) = (pillow_taps(&placement.x, filter), pillow_taps(&placement.y, filter));
-    let (pixels, _) = image.bytes.as_chunks::<CHANNELS>();
-    let narrowed = |row: usize| {
-        let old = &pixels[row * image.width as usize..];
-        let mut new = Vec::with_capacity(columns.len() * CHANNELS);
-        for column in &columns {
-            let mut sums = [0_i32; CHANNELS];
-            for (weight, pixel) in column.weights.iter().zip(&old[column.first..]) {
-                for (sum, value) in sums.iter_mut().zip(pixel) {
-                    *sum += weight * i32::from(*value);
-                }
-            }
-            new.extend(sums.map(pillow_round));
-        }
-        new
-    };
-    let mut bytes = Vec::with_capacity(rows.len() * columns.len() * CHANNELS);
-    let mut sums = vec![0_i32; columns.len() * CHANNELS];
-    // The rows of the first pass that the current new row needs, from `window_start` on.
-    let mut window: VecDeque<Vec<u8>> = VecDeque::new();
-    let mut window_start = 0;
-    for row in &rows {
-        window.drain(..(row.first - window_start).min(window.len()));
-        window_start = row.first;
-        window.extend((window.len()..row.weights.len()).map(|tap| narrowed(row.first + tap)));
-        sums.fill(0);
-        for (weight, old) in row.weights.iter().zip(&window) {
-            for (sum, value) in sums.iter_mut().zip(old) {
-                *sum += weight * i32::from(*value);
-            }
-        }
-        bytes.extend(sums.iter().copied().map(pillow_round));
+/// The pixels of the input that show the image: gray, or red, green and blue.
+fn resize(image: &Raster<'_>, placement: &Placement, filter: Filter, threads: usize) -> Vec<u8> {
+    let mut bytes = vec![0; placement.x.covered().len() * placement.y.covered().len() * image.channels()];
+    if matches!(filter, Filter::Linear | Filter::Float) {
+        let (columns, rows) = (opencv_taps(&placement.x), opencv_taps(&placement.y));
+        in_bands(&rows, &mut bytes, threads, |rows, band| match image.step() {
+            1 => opencv_linear::<1, 1>(image, &columns, rows, band),
+            3 => opencv_linear::<3, 3>(image, &columns, rows, band),
+            _ => opencv_linear::<4, 3>(image, &columns, rows, band),
+        });
+    } else {
+        let (columns, rows) = (pillow_taps(&placement.x, filter), pillow_taps(&placement.y, filter));
+        in_bands(&rows, &mut bytes, threads, |rows, band| pillow(image, &columns, rows, band));
+    }
+    if image.is_bgr() {
+        bytes.as_chunks_mut::<3>().0.iter_mut().for_each(|pixel| pixel.swap(0, 2));
     }
     bytes
 }
 
-fn pillow_round(sum: i32) -> u8 {
-    ((sum + (1 << (PILLOW_BITS - 1))) >> PILLOW_BITS).clamp(0, 255) as u8
+/// Splits the new rows and their `bytes` into one band per thread. The calling thread is one of them.
+fn in_bands<T: Sync>(rows: &[T], bytes: &mut [u8], threads: usize, fill: impl Fn(&[T], &mut [u8]) + Sync) {
+    let (height, row_bytes) = (rows.len().div_ceil(threads), bytes.len() / rows.len());
+    let bands = Mutex::new(rows.chunks(height).zip(bytes.chunks_mut(height * row_bytes)));
+    let next = || bands.lock().ok()?.next();
+    let work = || std::iter::from_fn(next).for_each(|(rows, band)| fill(rows, band));
+    thread::scope(|scope| {
+        for _ in 1..threads {
+            // If a thread cannot start, the others take its band.
+            drop(thread::Builder::new().name("lineside-resize".to_owned()).spawn_scoped(scope, work));
+        }
+        work();
+    });
+}
+
+/// Columns first, then rows, rounded to 8 bits in between.
+fn pillow(image: &Raster<'_>, columns: &[Taps], rows: &[Taps], band: &mut [u8]) {
+    let span = columns[0].first..columns.iter().map(Taps::end).max().unwrap_or(0);
+    let mut needed: Vec<usize> = Vec::new();
+    for row in rows {
+        needed.extend(needed.last().map_or(0, |last| last + 1).max(row.first)..row.end());
+    }
+    let mut horizontal = Horizontal::new(columns, image.step());
+    let mut narrowed = needed.chunks(ROWS).flat_map(|numbers| {
+        let old: Vec<_> = numbers.iter().map(|number| image.row(*number, span.clone())).collect();
+        // The last group is filled up with repeats.
+        let new = horizontal.resize(std::array::from_fn(|lane| &*old[lane % old.len()]));
+        numbers.iter().copied().zip(new)
+    });
+    // The rows of the first pass that the current new row needs, with their numbers.
+    let mut window: VecDeque<(usize, Vec<u8>)> = VecDeque::new();
+    for (row, new) in rows.iter().zip(band.chunks_exact_mut(columns.len() * image.channels())) {
+        window.drain(..window.partition_point(|(number, _)| *number < row.first));
+        window.extend(narrowed.by_ref().take(row.weights.len().saturating_sub(window.len())));
+        vertical(&row.weights, window.iter().map(|(_, old)| &old[..]), new);
+    }
 }
 
 /// `first` never decreases from one pixel to the next.
@@ -141,24 +174,45 @@ fn lanczos(distance: f64) -> f64 {
 }
 
 /// `cv2.resize` with `INTER_LINEAR`: two neighbours in each direction, however much the image shrinks.
-fn opencv_linear(image: &Image, placement: &Placement) -> Vec<u8> {
-    let (columns, rows) = (opencv_taps(&placement.x), opencv_taps(&placement.y));
-    let line = image.width as usize * image.channels;
-    let mut bytes = Vec::with_capacity(rows.len() * columns.len() * image.channels);
-    for [(top, top_weight), (bottom, bottom_weight)] in rows {
-        let (top, bottom) = (&image.bytes[top * line..], &image.bytes[bottom * line..]);
-        for [(left, left_weight), (right, right_weight)] in &columns {
-            for channel in 0..image.channels {
-                let across = |row: &[u8]| {
-                    let value = |column: usize| i32::from(row[column * image.channels + channel]);
-                    (value(*left) * left_weight + value(*right) * right_weight) >> 4
-                };
-                let sum = ((across(top) * top_weight) >> 16) + ((across(bottom) * bottom_weight) >> 16);
-                bytes.push(((sum + 2) >> 2) as u8);
-            }
+fn opencv_linear<const STEP: usize, const CHANNELS: usize>(
+    image: &Raster<'_>,
+    columns: &[[(usize, i32); 2]],
+    rows: &[[(usize, i32); 2]],
+    band: &mut [u8],
+) {
+    let span = span(columns);
+    let across = |row: usize, new: &mut [[u16; CHANNELS]]| {
+        let old = image.row(row, span.clone());
+        let (old, _) = old.as_chunks::<STEP>();
+        for (new, [(left, left_weight), (right, right_weight)]) in new.iter_mut().zip(columns) {
+            let (left, right) = (&old[left - span.start], &old[right - span.start]);
+            *new = std::array::from_fn(|at| {
+                ((i32::from(left[at]) * left_weight + i32::from(right[at]) * right_weight) >> 4) as u16
+            });
         }
+    };
+    let [mut above, mut below] = [(); 2].map(|()| vec![[0; CHANNELS]; columns.len()]);
+    let new_rows = band.chunks_exact_mut(columns.len() * CHANNELS);
+    for ([(top, top_weight), (bottom, bottom_weight)], new) in rows.iter().copied().zip(new_rows) {
+        across(top, &mut above);
+        across(bottom, &mut below);
+        let share = |value: u16, weight: i32| ((u32::from(value) * u32::from(weight as u16)) >> 16) as u16;
+        vectorized(
+            #[inline(always)]
+            || {
+                for ((new, above), below) in
+                    new.iter_mut().zip(above.as_flattened()).zip(below.as_flattened())
+                {
+                    *new = ((share(*above, top_weight) + share(*below, bottom_weight) + 2) >> 2) as u8;
+                }
+            },
+        );
     }
-    bytes
+}
+
+/// The old pixels from the first neighbour to the last.
+fn span<T>(taps: &[[(usize, T); 2]]) -> Range<usize> {
+    taps[0][0].0..taps[taps.len() - 1][1].0 + 1
 }
 
 /// Both neighbours of each new pixel, with their weights in fixed point.
@@ -168,21 +222,21 @@ fn opencv_taps(axis: &Axis) -> Vec<[(usize, i32); 2]> {
 }
 
 /// The input's pixels in red, green and blue, row by row, for [`Filter::Float`]: `pad` where the image does not reach.
-pub(super) fn interpolate(image: &Image, placement: &Placement, pad: [u8; 3]) -> Vec<[f32; 3]> {
+pub(super) fn interpolate(image: &Raster<'_>, placement: &Placement, pad: [u8; 3]) -> Vec<[f32; 3]> {
     let [width, height] = placement.input().map(|side| side as usize);
-    let value = |row: usize, column: usize, channel: usize| {
-        let pixel = row * image.width as usize + column;
-        f32::from(image.bytes[pixel * image.channels + channel % image.channels])
-    };
     let columns = linear_taps(&placement.x);
+    let (span, step) = (span(&columns), image.step());
+    let order = if image.is_bgr() { [2, 1, 0] } else { [0, 1, 2].map(|channel| channel % step) };
     let mut pixels = vec![pad.map(f32::from); width * height];
     for (y, rows) in placement.y.covered().zip(linear_taps(&placement.y)) {
+        let rows = rows.map(|(row, weight)| (image.row(row, span.clone()), weight));
         for (x, columns) in placement.x.covered().zip(&columns) {
-            pixels[y as usize * width + x as usize] = std::array::from_fn(|channel| {
-                let across = |row| {
-                    columns.iter().map(|(column, weight)| weight * value(row, *column, channel)).sum::<f32>()
+            pixels[y as usize * width + x as usize] = order.map(|channel| {
+                let across = |row: &[u8]| {
+                    let value = |column: usize| f32::from(row[(column - span.start) * step + channel]);
+                    columns.iter().map(|(column, weight)| weight * value(*column)).sum::<f32>()
                 };
-                rows.iter().map(|(row, weight)| weight * across(*row)).sum()
+                rows.iter().map(|(row, weight)| weight * across(row)).sum()
             });
         }
     }
@@ -202,139 +256,6 @@ fn linear_taps(axis: &Axis) -> Vec<[(usize, f32); 2]> {
 }
 
 #[cfg(test)]
-mod tests {
-    use proptest::{prelude::*, sample::select};
-
-    use super::*;
-    use crate::predict::{
-        geometry::Geometry,
-        settings::{CropRounding, Resize},
-    };
-
-    const FILTERS: [Filter; 5] =
-        [Filter::Nearest, Filter::Lanczos, Filter::Bilinear, Filter::Bicubic, Filter::Linear];
-
-    fn pattern([width, height]: [u32; 2], channels: usize) -> Image {
-        let count = u64::from(width * height) * channels as u64;
-        Image {
-            width,
-            height,
-            channels,
-            bytes: (0..count).map(|at| (at * at * 37 + at * 11) as u8).collect(),
-        }
-    }
-
-    fn resized(image: &Image, geometry: Geometry, filter: Filter) -> Vec<u8> {
-        resample(image, &geometry.place([image.width, image.height]), filter, [1, 2, 3]).bytes
-    }
-
-    #[test]
-    fn pixels_equal_those_of_pillow_and_opencv() {
-        let stretched = |from, to| {
-            FILTERS.map(|filter| resized(&pattern(from, 1), Geometry::of(Resize::Stretch, to), filter))
-        };
-        let smaller = [
-            [152, 226, 84, 230, 72, 210],
-            [92, 153, 184, 168, 108, 174],
-            [101, 149, 178, 161, 115, 170],
-            [95, 152, 181, 166, 108, 172],
-            [108, 197, 150, 201, 69, 184],
-        ];
-        assert_eq!(stretched([7, 5], [3, 2]), smaller);
-        let larger = [
-            [0, 48, 48, 170, 110, 124, 124, 212, 110, 124, 124, 212],
-            [0, 0, 98, 173, 56, 59, 134, 198, 125, 118, 169, 223],
-            [0, 30, 94, 170, 55, 75, 126, 191, 110, 119, 157, 212],
-            [0, 16, 93, 173, 55, 68, 128, 197, 116, 119, 162, 220],
-            [0, 30, 94, 170, 55, 74, 125, 191, 110, 119, 157, 212],
-        ];
-        assert_eq!(stretched([3, 2], [4, 3]), larger);
-    }
-
-    #[test]
-    fn crops_of_odd_sizes_equal_those_of_pillow_and_opencv() {
-        // Of the libraries' pixels, resized whole and then cropped: the sum of each byte times its position from 1.
-        let cases: [([u32; 2], [u64; 5]); 3] = [
-            (
-                [500, 373],
-                [
-                    1_438_721_857_152,
-                    1_438_531_268_182,
-                    1_438_838_833_083,
-                    1_438_767_701_424,
-                    1_437_351_607_606,
-                ],
-            ),
-            (
-                [97, 131],
-                [
-                    1_438_996_275_672,
-                    1_439_550_224_290,
-                    1_438_655_426_260,
-                    1_438_730_371_511,
-                    1_437_206_147_058,
-                ],
-            ),
-            (
-                [384, 601],
-                [
-                    1_444_228_513_280,
-                    1_438_302_392_032,
-                    1_438_675_814_876,
-                    1_438_509_690_428,
-                    1_438_920_885_392,
-                ],
-            ),
-        ];
-        let geometry = Geometry { short: Some(256), ..Geometry::of(Resize::Crop, [224, 224]) };
-        for (size, expected) in cases {
-            let checksum = |filter| {
-                let bytes = resized(&pattern(size, 3), geometry, filter);
-                bytes.into_iter().zip(1_u64..).map(|(byte, at)| u64::from(byte) * at).sum::<u64>()
-            };
-            assert_eq!(FILTERS.map(checksum), expected, "{size:?}");
-        }
-    }
-
-    #[test]
-    fn gray_image_gets_coloured_padding() {
-        let image = Image { width: 1, height: 1, channels: 1, bytes: vec![9] };
-        let bytes = resized(&image, Geometry::of(Resize::Fit, [1, 3]), Filter::Bilinear);
-        assert_eq!(bytes, [1, 2, 3, 9, 9, 9, 1, 2, 3]);
-    }
-
-    #[test]
-    fn a_line_is_cropped_without_resizing_all_of_it() {
-        let geometry = Geometry { short: Some(u32::MAX), ..Geometry::of(Resize::Crop, [8, 8]) };
-        for filter in FILTERS {
-            assert_eq!(resized(&pattern([1, IMAGE_SIDE_MAX], 1), geometry, filter).len(), 64);
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn a_plain_image_stays_plain_at_every_size(
-            (width, height) in (1_u32..40, 1_u32..40), size in [1_u32..30, 1_u32..30], value: u8,
-            channels in select(vec![1_usize, 3]), filter in select(FILTERS.to_vec()),
-            resize in select(vec![Resize::Stretch, Resize::Fit, Resize::Crop, Resize::Shortest]),
-            rounding in select(vec![CropRounding::Even, CropRounding::Down, CropRounding::None]),
-            short in prop::option::of(30_u32..60), resize_to in prop::option::of([30_u32..60, 30_u32..60]),
-            stride in 0_u32..9,
-        ) {
-            let image = Image { width, height, channels, bytes: vec![value; (width * height) as usize * channels] };
-            let geometry = Geometry { resize, size, resize_to, short, long: 50, stride, rounding };
-            let placement = geometry.place([width, height]);
-            let placed = resample(&image, &placement, filter, [value; 3]);
-            prop_assert_eq!([placed.width, placed.height], placement.input());
-            prop_assert_eq!(placed.bytes, vec![value; (placed.width * placed.height) as usize * placed.channels]);
-        }
-    }
-
-    /// `torch.nn.functional.interpolate(tensor([[[[0., 10., 255.]]]]), (1, 4), mode="bilinear")`.
-    #[test]
-    fn float_filter_keeps_fractions() {
-        let image = Image { width: 3, height: 1, channels: 1, bytes: vec![0, 10, 255] };
-        let pixels = interpolate(&image, &Geometry::of(Resize::Stretch, [4, 1]).place([3, 1]), [0; 3]);
-        assert_eq!(pixels, [0.0, 6.25, 101.875, 255.0].map(|value| [value; 3]));
-    }
-}
+mod reference;
+#[cfg(test)]
+mod tests;

@@ -236,7 +236,7 @@ fn detr_gets_a_pixel_mask_and_unclipped_boxes() {
         Export::transformers(&[("logits", &[1, 1, 2]), ("pred_boxes", &[1, 1, 4])], config, preprocessor);
     export.signature.inputs.extend(Export::new(&[("pixel_mask", &[-1; 3])], &[]).signature.inputs);
     let image = crate::predict::pixels::Image { width: 4, height: 2, channels: 1, bytes: vec![0; 8] };
-    let (inputs, _) = export.load("").unwrap().2.input.tensors(&image).unwrap();
+    let (inputs, _) = export.load("").unwrap().2.input.tensors(&image.into(), 1).unwrap();
     assert_eq!((inputs[0].shape.dims(), inputs[1].shape.dims()), (&[1, 3, 6, 12][..], &[1, 6, 12][..]));
     let outputs = [Output::of(&[1, 1, 4], &[0.125, 0.5, 0.5, 0.5]), Output::of(&[1, 1, 2], &[99.0, 0.0])];
     let dent = json!({"label": "dent", "index": 0, "score": 1.0, "box": [-16.0, 16.0, 48.0, 48.0]});
@@ -254,7 +254,8 @@ fn exports_without_metadata_are_recognised_by_their_tensors() {
         [("labels", &[1, 300]), ("boxes", &[1, 300, 4]), ("scores", &[1, 300])];
     let rt_detr = Export::new(&[image, ("orig_target_sizes", &[-1, 2])], &outputs).load("").unwrap().2;
     let image = crate::predict::pixels::Image { width: 1, height: 1, channels: 1, bytes: vec![0] };
-    assert_eq!(crate::numbers::elements::<i64>(&rt_detr.input.tensors(&image).unwrap().0[1]), [32, 64]);
+    let (inputs, _) = rt_detr.input.tensors(&image.into(), 1).unwrap();
+    assert_eq!(crate::numbers::elements::<i64>(&inputs[1]), [32, 64]);
 
     let outputs: [(&str, &[i64]); 3] =
         [("pred_score", &[-1]), ("pred_label", &[-1]), ("anomaly_map", &[-1, 1, 96, 128])];
