@@ -29,6 +29,14 @@ pub fn table(bytes: &[u8]) -> bool {
     is_taken(lineside_node_tasks::table_rejection(bytes))
 }
 
+/// The bytes of a BMP file in a request. Says whether its rows are read in place.
+///
+/// # Panics
+/// They differ from what the general decoder reads.
+pub fn bmp(bytes: &[u8]) -> bool {
+    lineside_node_tasks::is_bmp_read_in_place(bytes)
+}
+
 fn is_taken(reason: Option<String>) -> bool {
     let Some(reason) = reason else { return true };
     assert!(reason.len() <= REASON_BYTES_MAX, "a reason of {} bytes", reason.len());

@@ -15,6 +15,6 @@ pub use certs::{enrolment, identity, token};
 pub use gateway::{jsonrpc, oip};
 pub use lineside_gateway_upstream::fuzzing::openai;
 pub use mesh::serve;
-pub use node::{gguf, model, table};
+pub use node::{bmp, gguf, model, table};
 pub use prediction::prediction;
 pub use wire::{frame, message};

@@ -15,3 +15,8 @@ pub fn gguf(bytes: &[u8]) {
 pub fn table(bytes: &[u8]) {
     lineside_node::fuzzing::table(bytes);
 }
+
+/// A BMP file in a request, whose rows are read in place.
+pub fn bmp(bytes: &[u8]) {
+    lineside_node::fuzzing::bmp(bytes);
+}
