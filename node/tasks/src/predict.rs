@@ -291,7 +291,7 @@ impl Predictor {
         options: Options,
         turn: &mut TaskContext<'_>,
     ) -> Result<Vec<Tensor>, TaskError> {
-        let threads = 1;
+        let threads = turn.threads();
         let (inputs, placement) = turn.prepare(|| {
             let files = bytes_elements(element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
             let image = image::decode(files[0], self.input.is_gray()).map_err(TaskError::Sent)?;
