@@ -5,8 +5,6 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use lineside_wire::Limits;
 use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 
-use crate::congestion;
-
 /// The protocol's name in the TLS handshake.
 pub const ALPN: &[u8] = b"lineside/1";
 
@@ -23,7 +21,7 @@ pub(crate) const ANSWERS_MAX: usize = 1024;
 /// read; a few let making and writing overlap.
 pub(crate) const ITEMS_AHEAD_MAX: usize = 4;
 
-/// Requests that may wait for the shared stream's flow control; callers past it wait.
+/// Requests that may wait for the shared stream's writer; callers past it wait.
 pub(crate) const REQUESTS_QUEUED_MAX: usize = 1024;
 
 /// Streams that a peer may have open: each own stream is one call of more than 16 KiB.
@@ -203,12 +201,10 @@ impl MeshConfig {
             .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
             // A LAN answers in well under 10 ms; quinn's 333 ms would make the first loss cost a second.
             .initial_rtt(Duration::from_millis(10))
+            // Fewer acknowledgements cost a closed loop of calls 40 % of its rate.
+            .ack_frequency_config(None)
             .enable_segmentation_offload(true)
             .mtu_discovery_config(Some(mtu));
-        // With long packets, the window that this needs would be several times QUIC's initial one.
-        if !self.has_long_packets() {
-            congestion::delay_acknowledgements(&mut transport);
-        }
         Arc::new(transport)
     }
 }

@@ -27,7 +27,6 @@ mod accept;
 mod bytes;
 mod call;
 mod config;
-mod congestion;
 mod connect;
 mod defect;
 mod dial;
