@@ -54,7 +54,8 @@ pub async fn answer(ctx: &mut RequestContext<'_>, target: &Target<'_>) -> Result
     let mut content_type = content_type.unwrap_or_default().to_owned();
     let keep_as = (ctx.shared().config().recent > 0)
         .then(|| (ctx.state.id.to_str().unwrap_or_default().to_owned(), ctx.head.uri.path().to_owned()));
-    let (mut body, room) = ctx.body().await?;
+    let (body, room) = ctx.collect_body().await?;
+    let (element, mut body) = (body.as_element(), body.into_bytes());
 
     let mut inference = ctx.inference()?;
     inference.envelope.is_local_only = is_local_only;
@@ -65,7 +66,10 @@ pub async fn answer(ctx: &mut RequestContext<'_>, target: &Target<'_>) -> Result
         content_type = if model.kind == Some(PredictKind::Image) { String::new() } else { part.content_type };
         body = part.bytes;
     }
-    let call = PredictCall::new(model, &content_type, detached(body), parameters)?;
+    let mut call = PredictCall::new(model, &content_type, detached(body), parameters)?;
+    if let Some(element) = element {
+        call.input.prefer_contiguous(element);
+    }
     let body = call.run(inference, room, Output { only_verdict, keep_as }).await?;
     Ok(body.into_response(if only_verdict { "text/plain; charset=utf-8" } else { "application/json" }))
 }

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::future::poll_immediate;
 use http::StatusCode;
 use http_body_util::{BodyExt, combinators::UnsyncBoxBody};
@@ -151,6 +151,10 @@ pub struct BodyLimits {
 /// Memory that is taken for an announcement alone, in bytes: an image fits, and a thousand that never come do no harm.
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
+/// How many times its length a buffer grows towards the announced one. Doubling would copy a 15 MB image once more, and
+/// pages that are not written take no memory.
+const GROWTH_MAX: usize = 16;
+
 /// Longest body that is read although nobody wants it, in bytes: what one segment or two bring along.
 const SKIM_BYTES_MAX: u64 = 16 << 10;
 
@@ -174,6 +178,47 @@ pub async fn skim(body: &mut InBody) -> bool {
     tokio::time::timeout(SKIM_FOR, rest).await.unwrap_or(false)
 }
 
+/// The length before an element of a `BYTES` tensor.
+const LENGTH_BYTES: usize = size_of::<u32>();
+
+/// A body that was read.
+#[derive(Debug)]
+pub struct Collected {
+    /// The body, and before it perhaps its length, as in a `BYTES` tensor.
+    buffer: Bytes,
+    has_length: bool,
+}
+
+impl Collected {
+    fn with_length(mut buffer: BytesMut, start: usize) -> Self {
+        // A body that is too long for a tensor is rejected where the call is made.
+        let length = u32::try_from(buffer.len() - start).unwrap_or(u32::MAX);
+        buffer.advance(start - LENGTH_BYTES);
+        buffer[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+        Self { buffer: buffer.freeze(), has_length: true }
+    }
+
+    pub(crate) fn length(&self) -> usize {
+        self.buffer.len() - if self.has_length { LENGTH_BYTES } else { 0 }
+    }
+
+    /// The body as the one element of a `BYTES` tensor, where that needs no copy.
+    pub fn as_element(&self) -> Option<Bytes> {
+        self.has_length.then(|| self.buffer.clone())
+    }
+
+    pub fn into_bytes(mut self) -> Bytes {
+        self.buffer.advance(self.buffer.len() - self.length());
+        self.buffer
+    }
+}
+
+impl From<Bytes> for Collected {
+    fn from(buffer: Bytes) -> Self {
+        Self { buffer, has_length: false }
+    }
+}
+
 /// Reads a whole body. One that came in one piece is not copied; of another, what begins at `tensors_at` lies aligned in
 /// memory, so that a model can read it where it is.
 ///
@@ -184,7 +229,7 @@ pub async fn collect(
     limits: BodyLimits,
     room: &Arc<MemoryBudget>,
     tensors_at: usize,
-) -> Result<(Bytes, Reservation), Rejection> {
+) -> Result<(Collected, Reservation), Rejection> {
     let announced = body.size_hint().exact().unwrap_or(0);
     let announced = usize::try_from(announced).unwrap_or(usize::MAX);
     if limits.bytes_max < announced {
@@ -192,12 +237,13 @@ pub async fn collect(
     }
     // Room is taken for what has come, not for what was announced: an announcement costs its sender nothing.
     let mut reserved = room.reserve(0)?;
-    let Some(first) = next(body, limits).await? else { return Ok((Bytes::new(), reserved)) };
+    let Some(first) = next(body, limits).await? else { return Ok((Bytes::new().into(), reserved)) };
     if first.len() == announced && !first.is_empty() {
         reserved.grow(first.len())?;
-        return Ok((first, reserved));
+        return Ok((first.into(), reserved));
     }
-    let skipped = (TENSOR_ALIGN - tensors_at % TENSOR_ALIGN) % TENSOR_ALIGN;
+    let skipped =
+        (tensors_at % TENSOR_ALIGN + LENGTH_BYTES).next_multiple_of(TENSOR_ALIGN) - tensors_at % TENSOR_ALIGN;
     let mut bytes = BytesMut::with_capacity(skipped + announced.min(AHEAD_BYTES_MAX).max(first.len()));
     bytes.resize(skipped, 0);
     let mut piece = first;
@@ -206,12 +252,16 @@ pub async fn collect(
             return Err(too_long(limits.bytes_max));
         }
         reserved.grow(piece.len())?;
+        if bytes.capacity() < bytes.len() + piece.len() {
+            let capacity = (skipped + announced).min(GROWTH_MAX * bytes.capacity());
+            bytes.reserve(capacity.saturating_sub(bytes.len()));
+        }
         bytes.extend_from_slice(&piece);
         // So that the connection reads into the same buffer again, which is still in the cache.
         drop(piece);
         match next(body, limits).await? {
             Some(more) => piece = more,
-            None => return Ok((bytes.freeze().slice(skipped..), reserved)),
+            None => return Ok((Collected::with_length(bytes, skipped), reserved)),
         }
     }
 }

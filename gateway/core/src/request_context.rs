@@ -6,13 +6,14 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use http::{HeaderValue, Uri, request::Parts};
 use lineside_wire::{CallContext, Fault, ModelInfo};
 use tokio::time::Instant;
 
 use crate::{
     auth::{Caller, Cost, Origin, Permission},
-    body::{self, BodyLimits, InBody, Reservation},
+    body::{self, BodyLimits, Collected, InBody, Reservation},
     cluster::Cluster,
     codec, encoding,
     errors::{Rejection, shown_name},
@@ -118,7 +119,12 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Reads the body, unless the gateway is full anyway, and charges its bytes. Compressed ones are unpacked.
-    pub async fn body(&mut self) -> Result<(Bytes, Reservation), Rejection> {
+    pub fn body(&mut self) -> impl Future<Output = Result<(Bytes, Reservation), Rejection>> {
+        self.collect_body().map_ok(|(body, room)| (body.into_bytes(), room))
+    }
+
+    /// Like [`Self::body`], for a route that may send the body as one element.
+    pub async fn collect_body(&mut self) -> Result<(Collected, Reservation), Rejection> {
         let packed = codec::of_request(&self.head.headers)?;
         self.gateway.shared.has_room(self.caller.charged)?;
         let config = self.gateway.shared.config();
@@ -132,11 +138,13 @@ impl<'a> RequestContext<'a> {
         let room = &self.gateway.shared.bodies;
         let collected = match packed {
             None => body::collect(self.body, limits, room, headers::tensors_at(&self.head.headers)).await,
-            Some(encoding) => Box::pin(codec::collect(self.body, encoding, limits, room)).await,
+            Some(encoding) => Box::pin(codec::collect(self.body, encoding, limits, room))
+                .await
+                .map(|(bytes, room)| (bytes.into(), room)),
         };
         (self.state.body_read, self.state.broken) = (collected.is_ok(), collected.is_err());
         let (bytes, room) = collected?;
-        let cost = Cost { calls: 0, bytes: bytes.len() as u64, model: None };
+        let cost = Cost { calls: 0, bytes: bytes.length() as u64, model: None };
         self.gateway.shared.charge(&*self.gateway.cluster, self.caller, cost, &mut self.state.left)?;
         Ok((bytes, room))
     }

@@ -23,7 +23,7 @@ use crate::rerank::DOCUMENTS_MAX;
 /// A body that its model takes.
 pub(super) struct PredictCall {
     model: TaskModel,
-    input: TaskInput,
+    pub(super) input: TaskInput,
     /// The body, if it is an image.
     image: Option<Bytes>,
     /// The body, if it may hold a list of texts.

@@ -83,6 +83,16 @@ impl TaskInput {
             parameters,
         })
     }
+
+    /// Sends `whole` if it is the input's one element with its length before it. A node in this process would otherwise copy
+    /// both pieces into one, which takes milliseconds for a camera's image.
+    pub fn prefer_contiguous(&mut self, whole: Bytes) {
+        if let [length, element] = &self.pieces[..]
+            && whole.strip_prefix(&length[..]).is_some_and(|rest| std::ptr::eq(rest, &element[..]))
+        {
+            self.pieces = vec![whole];
+        }
+    }
 }
 
 /// The outputs of a task.
