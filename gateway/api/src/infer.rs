@@ -17,7 +17,7 @@ use lineside_gateway_core::{
     shared::has_run,
     worker_pool,
 };
-use lineside_wire::{Fault, ModelName, ModelState, ModelVersion};
+use lineside_wire::{Fault, FaultCode, ModelName, ModelState, ModelVersion};
 
 use crate::{
     generate_fields,
@@ -211,6 +211,10 @@ impl Body {
 /// As Triton has it: whether there is such a model comes before what is wrong with the body.
 #[cold]
 fn reject_body(ctx: &RequestContext<'_>, target: &Target<'_>, fault: Fault) -> Rejection {
+    // A gateway that has no memory for the body has not judged it.
+    if fault.code == FaultCode::Busy {
+        return fault.into();
+    }
     match models::find(&ctx.gateway.models(), &target.model, target.version.as_deref()) {
         Ok(_) => fault.into(),
         Err(unknown) => unknown.into(),

@@ -230,7 +230,10 @@ impl HttpConn {
             // At once: hyper reads on before it polls the request, and must not find the head's timeout running.
             guard.begin();
             async move {
-                let response = answer(shard, self.serves, guard, origin, request).await;
+                // hyper copies the service's future, and this one has 8 KB. Allocated first, it is built in place.
+                let answer =
+                    Box::write(Box::new_uninit(), answer(shard, self.serves, guard, origin, request));
+                let response = Box::into_pin(answer).await;
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     guard.upgraded();
                 }
