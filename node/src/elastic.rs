@@ -35,25 +35,46 @@ use crate::cancellation::Slot;
 /// Fewest parts for each core that beat a wide run: with fewer, cores stand idle while the last part runs.
 const PARTS_PER_CORE_MIN: u64 = 2;
 
+/// How much longer a request would have taken on one core.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SavedTime {
+    /// Too little for a model whose time depends on the data.
+    pub(crate) estimate: Duration,
+    pub(crate) at_most: Duration,
+}
+
+impl SavedTime {
+    fn add(&mut self, estimate: Duration, at_most: Duration) {
+        self.estimate += estimate;
+        self.at_most += at_most;
+    }
+}
+
 /// A worker's session for the time of one request, which counts as a busy core and borrows idle ones.
 pub(crate) struct ElasticSession<'a> {
     own: &'a mut dyn Session,
     instances: &'a Instances,
     /// Stops borrowed sessions together with the own one.
     slot: &'a Slot,
-    saved: Duration,
+    saved: SavedTime,
     _core: CorePermit<'a>,
 }
 
 impl<'a> ElasticSession<'a> {
     pub(crate) fn new(own: &'a mut dyn Session, instances: &'a Instances, slot: &'a Slot) -> Self {
-        Self { own, instances, slot, saved: Duration::ZERO, _core: instances.cores.occupy(instances.threads) }
+        Self {
+            own,
+            instances,
+            slot,
+            saved: SavedTime::default(),
+            _core: instances.cores.occupy(instances.threads),
+        }
     }
 
-    /// Frees the core, and returns about how much longer the request would have taken on it alone.
+    /// Frees the core, and returns what borrowed ones saved.
     ///
     /// Call it before the response is sent, or the caller's next request may find the node busy.
-    pub(crate) fn finish(self) -> Duration {
+    pub(crate) fn finish(self) -> SavedTime {
         self.saved
     }
 
@@ -79,12 +100,16 @@ impl<'a> ElasticSession<'a> {
         wide.count_memory();
         let Some((outputs, run)) = ran else { return Some(Err(RunError::Stopped)) };
         if outputs.is_ok() {
-            self.saved += self.instances.times().ran_wide(run, *threads).saturating_sub(run.took);
+            let one_core = self.instances.times().ran_wide(run, *threads);
+            self.saved.add(one_core.saturating_sub(run.took), run.took.saturating_mul(threads - 1));
         }
         Some(outputs)
     }
 
-    fn run_narrow(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
+    fn run_whole(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
+        if let Some(outputs) = self.run_wide(inputs, wanted) {
+            return outputs;
+        }
         let (outputs, run) = timed(self.own, inputs, wanted);
         outputs.inspect(|_| self.instances.times().ran(run))
     }
@@ -108,16 +133,14 @@ impl Session for ElasticSession<'_> {
     }
 
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
-        let parts =
-            self.instances.part_rows_min.and_then(|min| Some(split::rows(inputs)? / min)).unwrap_or(1);
+        let parts = self.instances.splitting.parts_max(inputs);
         // Most small requests end here, without a lock or a look at the clock.
         if parts < 2 && self.instances.wide.is_none() {
             return self.own.run(inputs, wanted);
         }
         let splits = 2 <= parts && !self.prefers_wide(parts);
-        let outputs =
-            if splits { self.run_split(inputs, wanted, parts) } else { self.run_wide(inputs, wanted) };
-        outputs.unwrap_or_else(|| self.run_narrow(inputs, wanted))
+        let outputs = splits.then(|| self.run_split(inputs, wanted, parts)).flatten();
+        outputs.unwrap_or_else(|| self.run_whole(inputs, wanted))
     }
 
     fn run_each(&mut self, batches: &[Vec<Tensor>], wanted: &[usize]) -> Result<Vec<Vec<Tensor>>, RunError> {

@@ -229,13 +229,14 @@ impl Isolation {
     }
 
     fn relocate(&self, load: &Load, isolate: bool) -> Result<(), OpenError> {
-        // A wide session that the model does not gain from was dropped. It is the last, so the others keep their places.
-        let sessions: Vec<_> = load.sessions.iter().filter_map(Weak::upgrade).collect();
         let begun = load.options.begin();
         let opened = self.open_at(isolate, &load.model, &load.options)?;
         load.options.confirm(begun.as_ref())?;
-        for (session, next) in sessions.iter().zip(opened.sessions) {
-            session.replace(next);
+        for (session, next) in load.sessions.iter().zip(opened.sessions) {
+            // Some are gone: replaced after a panic, or a wide one that the model does not gain from.
+            if let Some(session) = session.upgrade() {
+                session.replace(next);
+            }
         }
         load.is_isolated.store(isolate, Ordering::Relaxed);
         Ok(())
@@ -355,6 +356,10 @@ impl Session for RecordedSession {
 
     fn stopper(&self) -> Arc<dyn Stopper> {
         self.session.stopper()
+    }
+
+    fn grown_bytes(&self) -> u64 {
+        self.session.grown_bytes()
     }
 
     fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {

@@ -167,12 +167,13 @@ impl Node {
         let pending_loads = on_demand.then(|| PendingLoads::open(queue_max.get(), alive.clone())).transpose();
         let pending_loads = pending_loads.map_err(NodeError::Thread)?;
         let texts = RunningGenerations::default();
+        let cores = sessions.min(cores().max(engine.physical_cores()));
         let loader = Loader::new(Parts {
             node: id,
             opener: ModelOpener { engine, repository: models, library, sessions, trial, schema_trial, cache },
             loaded_models: Arc::clone(&loaded_models),
             watch: Arc::clone(&watch),
-            cores: Arc::new(Cores::new(sessions.min(cores()), texts.clone())),
+            cores: Arc::new(Cores::new(cores, texts.clone())),
             queue_max,
             orders: to_do,
             control,

@@ -240,7 +240,7 @@ impl ModelOpener {
             sessions: count.unwrap_or(self.sessions.get()).max(1),
             one_on_device: count.is_none(),
             threads: settings.instances.threads(),
-            spinning: settings.instances.spinning,
+            spinning: settings.instances.spinning.unwrap_or(false),
             execution: settings.execution.clone(),
             cache: self.cache.as_deref().filter(|_| settings.execution.cache).map(Path::to_owned),
             sha256: scanned.sha256.clone(),

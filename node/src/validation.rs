@@ -85,7 +85,7 @@ fn carry_out(order: &ValidationRequest) -> Result<ValidationResult, String> {
     let before = resident_bytes();
     let options = Options {
         threads: settings.instances.threads(),
-        spinning: settings.instances.spinning,
+        spinning: settings.instances.spinning.unwrap_or(false),
         execution: settings.execution.clone(),
         cache: order.cache.clone().filter(|_| settings.execution.cache),
         sha256: order.sha256.clone(),

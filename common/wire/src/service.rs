@@ -221,7 +221,7 @@ pub struct EngineInfo {
     /// How requests are joined; `None` where each runs alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batching: Option<BatchingInfo>,
-    /// Why they are joined or not, for a person: what was measured, or which setting says so.
+    /// Why they are joined or not, and whether they use idle cores, for a person: what was measured, or which setting says so.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub finding: String,
     /// Which of the versions in the repository serve; `None` where the node does not say.

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 pub use decision::{Decision, decide};
+pub use rows::agree;
 
 use crate::backend::{RunError, Session};
 

@@ -7,7 +7,7 @@ use std::sync::{
 
 use lineside_node_runtime::{backend::Session, measure::RunTime};
 
-use super::{Cores, run_times::RunTimes};
+use super::{Cores, run_times::RunTimes, split::Splitting};
 use crate::statistics::Counters;
 
 /// What a version may do with idle cores, as decided when it was loaded. The default is nothing.
@@ -31,7 +31,7 @@ pub(crate) struct Instances {
     pub(super) is_on_cpu: bool,
     /// Cores that a run on a worker's own session keeps busy.
     pub(super) threads: usize,
-    pub(super) part_rows_min: Option<u64>,
+    pub(super) splitting: Splitting,
     pub(super) cores: Arc<Cores>,
     times: Mutex<RunTimes>,
 }
@@ -71,7 +71,7 @@ impl Instances {
             is_enabled,
             is_on_cpu,
             threads: threads.max(1) as usize,
-            part_rows_min,
+            splitting: Splitting::new(part_rows_min),
             cores,
             times: Mutex::new(times),
         }

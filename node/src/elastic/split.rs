@@ -2,22 +2,56 @@
 
 use std::{
     cmp::Reverse,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering},
     thread,
     time::Duration,
 };
 
 use lineside_node_runtime::{
     backend::{RunError, STACK_BYTES, Session},
-    measure::RunTime,
+    measure::{RunTime, agree},
 };
-use lineside_wire::{Limits, Tensor};
+use lineside_wire::{Datatype, Limits, Tensor};
+use tracing::warn;
 
 use super::{ElasticSession, input_bytes, run_times::LONG_RUN, timed};
 use crate::joining::{join, split};
 
 /// Most parts of a split run for each core: small parts end at about the same time, and give a borrowed session back soon.
 const PARTS_PER_CORE: u64 = 4;
+
+/// Split runs of a version that are also run whole, and compared. The two made-up rows at load miss a model that looks
+/// further back along its first dimension.
+const COMPARED_RUNS: u32 = 3;
+
+/// Whether a version's rows may be split.
+pub(super) struct Splitting {
+    /// Fewest rows of one part; 0 where rows are not split.
+    part_rows_min: AtomicU64,
+    agreed: AtomicU32,
+}
+
+impl Splitting {
+    pub(super) fn new(part_rows_min: Option<u64>) -> Self {
+        Self { part_rows_min: AtomicU64::new(part_rows_min.unwrap_or(0)), agreed: AtomicU32::new(0) }
+    }
+
+    /// The most parts that these inputs can be split into.
+    pub(super) fn parts_max(&self, inputs: &[Tensor]) -> u64 {
+        rows(inputs)
+            .and_then(|rows| rows.checked_div(self.part_rows_min.load(Ordering::Relaxed)))
+            .unwrap_or(1)
+    }
+
+    fn end(&self) {
+        if self.part_rows_min.swap(0, Ordering::Relaxed) != 0 {
+            warn!(
+                worker = thread::current().name(),
+                "the model does not treat rows independently: its requests are no longer split"
+            );
+        }
+    }
+}
 
 /// The outputs of one part, by its index, and its run.
 type PartResult = (usize, Result<Vec<Tensor>, RunError>, RunTime);
@@ -87,7 +121,8 @@ impl ElasticSession<'_> {
         });
         results.sort_by_key(|(index, ..)| *index);
         let one_core: Duration = results.iter().map(|(.., run)| run.took).sum();
-        self.saved += one_core.saturating_sub(begun.elapsed());
+        let saved = one_core.saturating_sub(begun.elapsed());
+        self.saved.add(saved, saved);
         let mut times = instances.times();
         let outputs = results.into_iter().map(|(_, outputs, run)| outputs.inspect(|_| times.ran(run)));
         Ok((outputs.collect::<Result<_, _>>()?, one_core))
@@ -103,24 +138,56 @@ impl ElasticSession<'_> {
         let bytes = input_bytes(inputs);
         let at_least = self.instances.times().at_least(bytes);
         let cores = self.threads() as u64;
-        if at_least < LONG_RUN || cores == 1 {
+        // Labels alone agree too easily to show that rows are independent.
+        let is_float = |output: &usize| {
+            let datatype = self.own.signature().outputs[*output].datatype;
+            matches!(datatype, Datatype::Fp16 | Datatype::Bf16 | Datatype::Fp32 | Datatype::Fp64)
+        };
+        if at_least < LONG_RUN || cores == 1 || !wanted.iter().any(is_float) {
             return None;
         }
         let rows = even_parts(rows(inputs)?, parts_max.min(PARTS_PER_CORE * cores));
         match self.run_parts(&split(inputs, &rows).ok()?, wanted) {
             Ok((outputs, took)) => {
                 self.instances.times().ran(RunTime { input_bytes: bytes, took });
-                concatenated(&outputs, &rows)
+                match concatenated(&outputs, &rows) {
+                    Some(Ok(outputs)) => Some(self.compared(outputs, inputs, wanted)),
+                    too_large @ Some(Err(_)) => too_large,
+                    None => {
+                        self.instances.splitting.end();
+                        None
+                    }
+                }
             }
             // The run as a whole gives the error with the shapes and indices that the caller sent.
             Err(RunError::Failed(_) | RunError::TooLarge { .. }) => None,
             Err(error @ (RunError::Stopped | RunError::Killed(_))) => Some(Err(error)),
         }
     }
+
+    /// The outputs of a split run, or those of the whole until splitting has proved itself.
+    fn compared(
+        &mut self,
+        outputs: Vec<Tensor>,
+        inputs: &[Tensor],
+        wanted: &[usize],
+    ) -> Result<Vec<Tensor>, RunError> {
+        let splitting = &self.instances.splitting;
+        if COMPARED_RUNS <= splitting.agreed.load(Ordering::Relaxed) {
+            return Ok(outputs);
+        }
+        let whole = self.run_whole(inputs, wanted)?;
+        if agree(&outputs, &whole) {
+            splitting.agreed.fetch_add(1, Ordering::Relaxed);
+        } else {
+            splitting.end();
+        }
+        Ok(whole)
+    }
 }
 
 /// The first dimension, where all inputs have the same.
-pub(super) fn rows(inputs: &[Tensor]) -> Option<u64> {
+fn rows(inputs: &[Tensor]) -> Option<u64> {
     let rows = inputs.first()?.shape.dims().first()?;
     inputs.iter().all(|input| input.shape.dims().first() == Some(rows)).then_some(*rows)
 }

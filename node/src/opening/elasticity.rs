@@ -45,8 +45,9 @@ impl OpenedVersion<'_> {
         let has_independent_rows = !tried.measured.timings.is_empty()
             && !scanned.is_dynamically_quantized
             && settings.sequence.is_none();
+        let is_batching_off = settings.batching.max_size == Some(1);
         // Parts below the best batch size would cost more than their cores give.
-        let part_rows_min = has_independent_rows.then(|| batching.max_size.max(1));
+        let part_rows_min = (has_independent_rows && !is_batching_off).then(|| batching.max_size.max(1));
         (Elasticity { is_enabled: true, wide, part_rows_min, measured: tried.run }, finding)
     }
 }

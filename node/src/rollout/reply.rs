@@ -16,6 +16,7 @@ use super::{
     decision::{Route, Side, Verdict},
 };
 use crate::{
+    elastic::SavedTime,
     in_process::Reply,
     model::Model,
     queue::Caller,
@@ -30,7 +31,7 @@ pub(crate) struct RolloutReply {
     rollout: Arc<RunningRollout>,
     part: Part,
     /// What borrowed cores took off the run. Versions are compared on one core: of two that run at once, only one is wide.
-    pub(crate) saved: Duration,
+    pub(crate) saved: SavedTime,
 }
 
 /// Which version has the call.
@@ -102,7 +103,7 @@ impl NodeState {
             cancelled,
             rollout: Arc::clone(&rollout),
             part,
-            saved: Duration::ZERO,
+            saved: SavedTime::default(),
         };
         let reply = Reply::Rollout(Box::new(reply));
         self.infer_with(model, params, ModelCall { caller, context, payload, deadline, arrived, reply });
@@ -116,7 +117,7 @@ impl NodeState {
                 cancelled: Cancelled::default(),
                 rollout,
                 part,
-                saved: Duration::ZERO,
+                saved: SavedTime::default(),
             };
             let (params, call) = copy.call(reply);
             self.infer_with(&candidate, params, call);
@@ -130,10 +131,11 @@ impl RolloutReply {
     }
 
     pub(crate) fn answer(self, result: InferResult, report: RunReport, payload: PayloadBuilder) {
-        let took = Duration::from_micros(report.run_us) + self.saved;
+        let took = Duration::from_micros(report.run_us);
         self.rollout.note(|rollout| match &self.part {
-            Part::Stable => rollout.answered(Side::Stable, took),
-            Part::Candidate(_) => rollout.answered(Side::Candidate, took),
+            // What is uncertain counts for the new version, so that a good one is not rolled back.
+            Part::Stable => rollout.answered(Side::Stable, took + self.saved.at_most),
+            Part::Candidate(_) => rollout.answered(Side::Candidate, took + self.saved.estimate),
             Part::Second(fault) => rollout.failed(&fault.message),
         });
         if let Some(caller) = self.caller {
@@ -186,7 +188,7 @@ fn again(
         Some((node_state, stable)) => {
             let part = Part::Second(fault.clone());
             let (params, call) =
-                same.call(RolloutReply { caller, cancelled, rollout, part, saved: Duration::ZERO });
+                same.call(RolloutReply { caller, cancelled, rollout, part, saved: SavedTime::default() });
             node_state.infer_with(&stable, params, call);
         }
         None => {

@@ -24,14 +24,19 @@ use lineside_wire::{Datatype, Fault, FaultCode, Tensor, TensorSpec};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use super::floor::{Floor, Request, config, eventually};
+use super::floor::{Floor, PATIENCE, Request, config, eventually};
 
 /// A run with this value lasts until the test releases it, or until it is stopped.
 const HELD: f32 = -1.0;
+/// The same, released separately.
+const HELD_LONGER: f32 = -5.0;
 /// A run with this value fails.
 const CRACKED: f32 = -2.0;
 /// The backend panics on this value, in a borrowed session. In the own one it is like [`HELD`].
 const JAMMED: f32 = -3.0;
+
+/// Becomes the number of its row in the run, as in a model whose first dimension is time.
+const COUNTED: f32 = -4.0;
 
 /// A backend of two cores whose models return their input, and take as many milliseconds a row as their file says.
 struct Kiln {
@@ -47,7 +52,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    is_released: bool,
+    released: Vec<f32>,
     opened: usize,
     /// Who made each run so far, and its rows.
     runs: Vec<(Runner, usize)>,
@@ -85,8 +90,8 @@ impl Kiln {
         eventually("the run", has_begun).await;
     }
 
-    fn release(&self) {
-        self.shared.state.lock().unwrap().is_released = true;
+    fn release(&self, value: f32) {
+        self.shared.state.lock().unwrap().released.push(value);
         self.shared.changed.notify_all();
     }
 }
@@ -170,8 +175,11 @@ impl Session for KilnSession {
         let KilnStopper { is_stopped, shared } = &*self.stopper;
         shared.state.lock().unwrap().runs.push((runner, values.len()));
         assert!(!(runner == Runner::Borrowed && values.contains(&JAMMED)), "the kiln jams");
-        let is_held = values.contains(&HELD) || values.contains(&JAMMED);
-        let waits = |state: &mut State| is_held && !state.is_released && !is_stopped.load(Ordering::Acquire);
+        let waits = |state: &mut State| {
+            let is_held =
+                |value: &f32| [HELD, HELD_LONGER, JAMMED].contains(value) && !state.released.contains(value);
+            values.iter().any(is_held) && !is_stopped.load(Ordering::Acquire)
+        };
         drop(shared.changed.wait_while(shared.state.lock().unwrap(), waits).unwrap());
         if is_stopped.load(Ordering::Acquire) {
             return Err(RunError::Stopped);
@@ -183,12 +191,16 @@ impl Session for KilnSession {
         thread::sleep(
             self.row_time * u32::try_from(values.len()).unwrap() / if self.is_wide { 2 } else { 1 },
         );
-        Ok(vec![Tensor { name: "y".to_owned(), ..inputs[0].clone() }])
+        let counted =
+            values.iter().enumerate().map(|(row, value)| if *value == COUNTED { row as f32 } else { *value });
+        let bytes = counted.flat_map(f32::to_le_bytes).collect();
+        Ok(vec![Tensor { name: "y".to_owned(), bytes, ..inputs[0].clone() }])
     }
 }
 
-/// Independent rows, and a best batch size that no noise in the measurement changes.
+/// Batch sizes that no noise in the measurement changes.
 const UNBATCHED: &str = "[batching]\nmax_size = 1\n";
+const IN_PAIRS: &str = "[batching]\nmode = \"on\"\nmax_size = 2\n";
 
 fn rows(model: &str, values: &[f32]) -> Request {
     Request::of(model).floats("x", &[values.len() as u64], values)
@@ -225,14 +237,14 @@ async fn load_that_arrives_during_a_wide_run_does_not_wait_for_it_and_gets_one_c
     assert_eq!(kiln.take_runs(), [(Runner::Own, 1); 8]);
     assert!(wide.try_join_next().is_none(), "all were served while the wide run went on");
 
-    kiln.release();
+    kiln.release(HELD);
     wide.join_next().await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn a_short_model_and_explicit_instances_stay_on_one_core() {
-    for (ms, instances) in [(0, ""), (3, "threads = 1"), (3, "count = 2")] {
-        let (kiln, floor) = Kiln::start(ms, &format!("{UNBATCHED}[instances]\n{instances}")).await;
+    for (ms, instances) in [(0, ""), (3, "threads = 1"), (3, "count = 2"), (3, "spinning = false")] {
+        let (kiln, floor) = Kiln::start(ms, &format!("{IN_PAIRS}[instances]\n{instances}")).await;
         echo(Arc::clone(&floor), "slow", vec![1.0]).await.unwrap();
         echo(Arc::clone(&floor), "slow", vec![1.0; 16]).await.unwrap();
         assert_eq!(kiln.take_runs(), [(Runner::Own, 1), (Runner::Own, 16)], "{instances}");
@@ -250,6 +262,7 @@ async fn a_wide_run_is_stopped_at_its_deadline_and_its_session_serves_again() {
         assert!(floor.send(rows("slow", &[HELD]).within(timeout)).await.is_err());
         eventually("the end of the run", || floor.node.load().running == 0).await;
         timeout *= 2;
+        assert!(timeout < PATIENCE, "no run was wide");
     }
     echo(floor, "slow", vec![1.0]).await.unwrap();
     assert_eq!(kiln.take_runs(), [(Runner::Wide, 1)]);
@@ -257,14 +270,18 @@ async fn a_wide_run_is_stopped_at_its_deadline_and_its_session_serves_again() {
 
 #[tokio::test]
 async fn many_rows_run_in_parts_on_both_sessions_and_return_in_order() {
-    let (kiln, floor) = Kiln::start(3, UNBATCHED).await;
+    let (kiln, floor) = Kiln::start(3, IN_PAIRS).await;
+    for is_compared in [true, true, true, false] {
+        echo(Arc::clone(&floor), "slow", vec![1.0; 8]).await.unwrap();
+        assert_eq!(kiln.take_runs().iter().any(|(_, rows)| *rows == 8), is_compared);
+    }
     let values = (0..19).map(|row| if row == 0 { HELD } else { row as f32 }).collect();
     let mut request = JoinSet::new();
     request.spawn(echo(floor, "slow", values));
     // Whichever session has the first part is held, so the other takes the rest.
     kiln.until_run_by(Runner::Borrowed).await;
     kiln.until_run_by(Runner::Own).await;
-    kiln.release();
+    kiln.release(HELD);
     request.join_next().await.unwrap().unwrap().unwrap();
 
     let mut parts: Vec<usize> = kiln.take_runs().iter().map(|(_, rows)| *rows).collect();
@@ -273,28 +290,44 @@ async fn many_rows_run_in_parts_on_both_sessions_and_return_in_order() {
 }
 
 #[tokio::test]
-async fn a_lent_session_returns_to_its_worker_after_one_part() {
-    let (kiln, floor) = Kiln::start(3, UNBATCHED).await;
-    let mut requests = JoinSet::new();
-    requests.spawn(echo(Arc::clone(&floor), "slow", vec![HELD; 16]));
+async fn a_borrowed_session_starts_no_further_part_once_its_core_is_needed() {
+    let (kiln, floor) = Kiln::start(3, IN_PAIRS).await;
+    let (mut split, mut other) = (JoinSet::new(), JoinSet::new());
+    split.spawn(echo(Arc::clone(&floor), "slow", vec![HELD; 16]));
     kiln.until_run_by(Runner::Borrowed).await;
-    requests.spawn(echo(Arc::clone(&floor), "slow", vec![1.0]));
-    eventually("the second request", || floor.node.load().running == 2).await;
-    kiln.release();
-    assert!(requests.join_all().await.iter().all(Result::is_ok));
-    assert_eq!(kiln.take_runs().iter().map(|(_, rows)| rows).sum::<usize>(), 17);
+    other.spawn(echo(Arc::clone(&floor), "other", vec![HELD_LONGER]));
+    eventually("the other run", || kiln.shared.state.lock().unwrap().runs.contains(&(Runner::Own, 1))).await;
+    kiln.release(HELD);
+    split.join_next().await.unwrap().unwrap().unwrap();
+    assert_eq!(kiln.take_runs().iter().filter(|(by, _)| *by == Runner::Borrowed).count(), 1);
+
+    kiln.release(HELD_LONGER);
+    other.join_next().await.unwrap().unwrap().unwrap();
 }
 
 #[tokio::test]
 async fn rows_are_not_split_when_batching_is_off() {
-    let (kiln, floor) = Kiln::start(3, "[batching]\nmode = \"off\"").await;
-    echo(floor, "slow", vec![1.0; 16]).await.unwrap();
-    assert_eq!(kiln.take_runs(), [(Runner::Wide, 16)]);
+    for settings in ["[batching]\nmode = \"off\"", UNBATCHED] {
+        let (kiln, floor) = Kiln::start(3, settings).await;
+        echo(floor, "slow", vec![1.0; 16]).await.unwrap();
+        assert_eq!(kiln.take_runs(), [(Runner::Wide, 16)]);
+    }
+}
+
+#[tokio::test]
+async fn rows_that_depend_on_each_other_only_in_real_requests_get_the_result_of_the_whole() {
+    let (kiln, floor) = Kiln::start(3, IN_PAIRS).await;
+    for _ in 0..5 {
+        kiln.take_runs();
+        let response = floor.send(rows("slow", &[COUNTED; 8])).await.unwrap();
+        assert_eq!(response.floats("y"), [0.0, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0]);
+    }
+    assert!(matches!(kiln.take_runs()[..], [(_, 8)]), "it is no longer split");
 }
 
 #[tokio::test]
 async fn an_error_in_a_part_names_the_row_of_the_request() {
-    let (_kiln, floor) = Kiln::start(3, UNBATCHED).await;
+    let (_kiln, floor) = Kiln::start(3, IN_PAIRS).await;
     let values = (0..16).map(|row| if row == 11 { CRACKED } else { 1.0 }).collect();
     let fault = echo(floor, "slow", values).await.unwrap_err();
     assert!(fault.message.ends_with("row 11 is cracked"), "{fault:?}");
@@ -302,19 +335,20 @@ async fn an_error_in_a_part_names_the_row_of_the_request() {
 
 #[tokio::test]
 async fn a_panic_in_a_borrowed_session_costs_only_its_request() {
-    let (kiln, floor) = Kiln::start(3, UNBATCHED).await;
+    let (kiln, floor) = Kiln::start(3, IN_PAIRS).await;
     let opened = || kiln.shared.state.lock().unwrap().opened;
     let before = opened();
     let mut request = JoinSet::new();
     request.spawn(echo(Arc::clone(&floor), "slow", vec![JAMMED; 16]));
     kiln.until_run_by(Runner::Borrowed).await;
-    kiln.release();
+    kiln.release(JAMMED);
     assert_eq!(request.join_next().await.unwrap().unwrap().unwrap_err().code, FaultCode::Internal);
 
     // Both sessions are replaced: the lent one when its worker next has a request.
-    while opened() < before + 2 {
+    for _ in 0..10 {
         let mut load = JoinSet::new();
         (0..4).for_each(|_| drop(load.spawn(echo(Arc::clone(&floor), "slow", vec![1.0]))));
         assert!(load.join_all().await.iter().all(Result::is_ok));
     }
+    assert_eq!(opened(), before + 2);
 }

@@ -1,7 +1,5 @@
 //! Several calls as one run of the model.
 
-use std::time::Duration;
-
 use lineside_node_runtime::backend::{RunError, Session, guarded};
 use lineside_node_tasks::{Request, Run, TaskContext, TaskError, check::TensorRequest};
 use lineside_wire::{Fault, InvalidTensor, Tensor};
@@ -13,7 +11,7 @@ use super::{
     work::{AnsweredRun, Work, running, still_wanted},
 };
 use crate::{
-    elastic::ElasticSession,
+    elastic::{ElasticSession, SavedTime},
     joining::{NotSplit, join, split},
     queue::Place,
     statistics::now_ms,
@@ -133,12 +131,12 @@ impl Work<'_> {
         outputs: Vec<Result<Vec<Tensor>, TaskError>>,
         rows: &[u64],
         run: &Run,
-        saved: Duration,
+        saved: SavedTime,
     ) {
         let took = self.taken.elapsed();
         self.post.counters.ran(std::slice::from_ref(run), now_ms());
         if let Some(first) = jobs.first() {
-            first.place.ran(took + saved, jobs.len());
+            first.place.ran(took + saved.estimate, jobs.len());
         }
         for ((job, outputs), rows) in jobs.into_iter().zip(outputs).zip(rows) {
             match outputs {

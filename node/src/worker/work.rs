@@ -12,7 +12,7 @@ use super::{Post, QueuedRequest};
 use crate::{
     batcher::WaitingRequest,
     cancellation::{RunningCall, unwanted},
-    elastic::ElasticSession,
+    elastic::{ElasticSession, SavedTime},
     in_process::Reply,
     statistics::now_ms,
 };
@@ -28,8 +28,8 @@ pub(super) struct Work<'a> {
 pub(super) struct AnsweredRun {
     /// Time of the run, or runs.
     pub(super) took: Duration,
-    /// How much longer they would have taken without borrowed cores.
-    pub(super) saved: Duration,
+
+    pub(super) saved: SavedTime,
     /// Rows that ran together with the call's; 1 where it was not joined with others.
     pub(super) batch: u64,
 }
@@ -78,7 +78,7 @@ impl Work<'_> {
         match outcome {
             Ok(Ok(outputs)) => {
                 // The queue predicts waiting times, and a request that has waited gets one core.
-                job.place.ran(took + saved, 1);
+                job.place.ran(took + saved.estimate, 1);
                 // Before the answer: who reads the statistics after it finds the call there.
                 let queue = self.taken.saturating_duration_since(job.arrived);
                 self.post.counters.answered(&runs, queue, job.arrived.elapsed(), now_ms());
@@ -191,7 +191,7 @@ impl Work<'_> {
     }
 
     fn tell(self, mut job: QueuedRequest, fault: &Fault, took: Duration) {
-        let report = self.report(&mut job, &AnsweredRun { took, saved: Duration::ZERO, batch: 1 });
+        let report = self.report(&mut job, &AnsweredRun { took, saved: SavedTime::default(), batch: 1 });
         job.reply.fail(fault, Some(&report));
     }
 

@@ -138,7 +138,7 @@ pub struct Instances {
     /// Threads of each session that share one operator's work. Default: one, and all cores while the node is otherwise idle.
     pub threads: Option<u32>,
     /// Whether idle threads of a session spin. Faster for one caller, at the price of a whole core.
-    pub spinning: bool,
+    pub spinning: Option<bool>,
 }
 
 impl Instances {

@@ -130,6 +130,14 @@ pub(super) fn same(alone: [&Tensor; 2], together: &Tensor) -> Result<(), String>
     }
 }
 
+/// Whether two results of one request are the same but for rounding.
+pub fn agree(one: &[Tensor], other: &[Tensor]) -> bool {
+    let agrees = |(one, other): (&Tensor, &Tensor)| {
+        one.shape == other.shape && apart(one.datatype, &one.bytes, &other.bytes) <= most_apart(one.datatype)
+    };
+    one.len() == other.len() && one.iter().zip(other).all(agrees)
+}
+
 fn depends(name: &str, apart: Option<f64>) -> String {
     let by = apart.filter(|apart| apart.is_finite()).map(|apart| format!(", by {:.2} %", 100.0 * apart));
     format!("a row's output {name:?} depends on its neighbours{}", by.unwrap_or_default())

@@ -90,7 +90,13 @@ fn instances(Instances { count, threads, spinning }: &Instances) -> Vec<Row> {
             "1",
             "Intra-op threads per session, 1 to 256.",
         ),
-        row("spinning", spinning, "Whether idle threads spin between operators."),
+        open(
+            "spinning",
+            written(spinning),
+            "only within a run on all cores",
+            "false",
+            "Whether idle threads spin between operators.",
+        ),
     ]
 }
 
