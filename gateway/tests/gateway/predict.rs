@@ -95,9 +95,13 @@ async fn a_large_image_is_not_copied_on_its_way() {
         let headers: &[_] = if is_form { &[FORM] } else { &[] };
         assert_eq!(caller.post_with("/v2/models/surface/predict", headers, &body).await.status, 200);
         let (_, chunks) = gate.line.last_call();
-        // The length that leads it, and the image itself.
-        assert_eq!(chunks.iter().map(|chunk| chunk.len()).collect::<Vec<_>>(), [4, image.len()]);
-        assert_eq!(chunks[1], image);
+        // Led by its length: in one piece where the body is the image, which a node in this process then need not join.
+        let lengths: Vec<_> = chunks.iter().map(|chunk| chunk.len()).collect();
+        assert_eq!(lengths, if is_form { vec![4, image.len()] } else { vec![4 + image.len()] });
+        assert_eq!(
+            chunks.concat(),
+            [&u32::try_from(image.len()).unwrap().to_le_bytes(), &image[..]].concat()
+        );
     }
 }
 
