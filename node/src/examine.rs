@@ -362,7 +362,7 @@ fn one(
         task_rejection: tasks.rejection().to_owned(),
     };
     let Some(opener) = opener.filter(|_| is_chosen) else { return version };
-    match opener.open(files) {
+    match opener.open("", files) {
         Ok(ready) => {
             version.inputs = ready.signature.inputs;
             version.outputs = ready.signature.outputs;

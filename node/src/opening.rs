@@ -84,7 +84,7 @@ impl ModelOpener {
     ///
     /// # Errors
     /// For the person who put it there.
-    pub(crate) fn open(&self, files: &Files) -> Result<ReadyVersion, String> {
+    pub(crate) fn open(&self, name: &str, files: &Files) -> Result<ReadyVersion, String> {
         for _ in 0..OPENED_MAX {
             let begun = files.checked.as_ref().map(CheckedFiles::begin);
             let (mut source, settings) = Source::read(&files.repository, &files.settings, schema())?;
@@ -93,7 +93,7 @@ impl ModelOpener {
             let scanned =
                 self.engine.scan(&files.model, &settings.limits).map_err(|error| error.to_string())?;
             files.check_weights(&scanned.external)?;
-            let opened = self.open_scanned(files, settings, &source, &scanned);
+            let opened = self.open_scanned(name, files, settings, &source, &scanned);
             // Also `false` where a process of its own has found a change, and had them checked again.
             let is_as_checked = begun.as_ref().map_or(Ok(true), OpenAttempt::is_as_checked);
             if is_as_checked == Ok(true) {
@@ -111,6 +111,7 @@ impl ModelOpener {
 
     fn open_scanned(
         &self,
+        name: &str,
         files: &Files,
         settings: Settings,
         source: &Source,
@@ -124,7 +125,7 @@ impl ModelOpener {
         if let Some(folder) = folder_of(&files.model) {
             return self.open_language_model(&folder, settings, source, scanned, &tried.unwrap_or_default());
         }
-        let options = self.options(files, &settings, scanned, tried.as_ref());
+        let options = self.options(name, files, &settings, scanned, tried.as_ref());
         let mut opened =
             guarded(|| self.engine.open(&files.model, &options))?.map_err(|error| error.to_string())?;
         let mut sessions = std::mem::take(&mut opened.sessions);
@@ -224,6 +225,7 @@ impl ModelOpener {
 
     fn options(
         &self,
+        name: &str,
         files: &Files,
         settings: &Settings,
         scanned: &ScannedModel,
@@ -237,6 +239,7 @@ impl ModelOpener {
             .filter(|threads| *threads > 1);
         Options {
             wide_threads: wide_threads.and_then(|threads| threads.try_into().ok()),
+            name: name.to_owned(),
             sessions: count.unwrap_or(self.sessions.get()).max(1),
             one_on_device: count.is_none(),
             threads: settings.instances.threads(),

@@ -101,6 +101,8 @@ pub struct Options {
     pub spinning: bool,
     /// Threads of one further, wide session, which comes last. Only a model that runs on the CPU alone gets it.
     pub wide_threads: Option<u32>,
+    /// The model's name, by which wide sessions get their pools.
+    pub name: String,
     /// What computes.
     pub execution: Execution,
     /// Where optimised models and compiled engines are kept; `None` keeps none.
@@ -138,6 +140,7 @@ impl Default for Options {
             threads: 1,
             spinning: false,
             wide_threads: None,
+            name: String::new(),
             execution: Execution::default(),
             cache: None,
             sha256: String::new(),

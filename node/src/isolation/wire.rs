@@ -64,6 +64,7 @@ impl Order {
             sha256,
             one_on_device: _,
             wide_threads: _,
+            name: _,
             checked: _,
         } = options.clone();
         let cache = cache.or_else(|| home.filter(|_| sessions > 1).map(Path::to_owned));

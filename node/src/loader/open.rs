@@ -18,7 +18,7 @@ impl Loader {
     /// Opens a version and starts its workers.
     pub(super) fn open(&self, id: &VersionId, files: &Files) -> Result<Model, String> {
         let Parts { node, opener, watch, queue_max, cores, alive, .. } = &self.parts;
-        let ready = opener.open(files)?;
+        let ready = opener.open(id.name.as_str(), files)?;
         let served = self.parts.loaded_models.find(&id.name, Some(id.version));
         // A typo in `config.json` must not take a serving version's task away, as one in `model.toml` does not.
         let is_task_rejected = ready.info.warnings.contains(&ready.info.task_rejection);

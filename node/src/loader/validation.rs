@@ -59,7 +59,7 @@ impl Loader {
         let checked = self.parts.load_check.as_ref().map(|check| check.of(&scan, id)).transpose()?;
         self.make_room(id, scan.stamps(id).map_or(0, repository::Stamps::bytes))?;
         let files = Files { checked, ..scan.files(id)? };
-        let ready = guarded(|| self.parts.opener.open(&files))??;
+        let ready = guarded(|| self.parts.opener.open(id.name.as_str(), &files))??;
         Ok(Capabilities::new(&ready.tasks.list(), &ready.info))
     }
 }

@@ -449,8 +449,16 @@ async fn ten_wide_sessions_share_a_few_pools_and_agree_with_narrow_ones() {
     OnnxRuntime::load_with_pool(&library(), THREADS.try_into().unwrap()).unwrap();
     let bench = Bench::new();
     let model = models().join("repository/surface-defects/1/model.onnx");
-    let options = Options { sessions: 2, wide_threads: Some(THREADS as u32), ..Options::default() };
-    let mut models: Vec<_> = (0..10).map(|_| bench.open(&model, &options).unwrap()).collect();
+    let open = |name: usize| {
+        let options = Options {
+            sessions: 2,
+            wide_threads: Some(THREADS as u32),
+            name: name.to_string(),
+            ..Options::default()
+        };
+        bench.open(&model, &options).unwrap()
+    };
+    let mut models: Vec<_> = (0..10).map(open).collect();
     let pixels: Vec<f32> = (0..16 * 64 * 64).map(|at| (at % 251) as f32 / 251.0).collect();
     let images = [floats("image", &[16, 1, 64, 64], &pixels)];
     for model in &mut models {
@@ -464,10 +472,14 @@ async fn ten_wide_sessions_share_a_few_pools_and_agree_with_narrow_ones() {
     let asleep = |pools: usize| move || pool_threads() == (pools * (THREADS - 1), true);
     eventually("the own pools and the shared one", asleep(OWN_POOLS_MAX + 1)).await;
 
+    // A model's next version gets a pool too, but not all of its versions do.
+    models.extend([0, 0, 9].map(open));
+    eventually("the next version's pool", asleep(OWN_POOLS_MAX + 2)).await;
+
     // An unloaded model's pool ends, and the next model gets one.
     models.clear();
     eventually("the shared pool alone", asleep(1)).await;
-    let _next = bench.open(&model, &options).unwrap();
+    let _next = open(9);
     eventually("a new pool", asleep(2)).await;
 }
 

@@ -140,7 +140,7 @@ impl Opener<'_> {
         }
         (open..count).try_for_each(|_| add(self.open(file, how).map_err(explain)?, None))?;
         if let Some(threads) = wide_threads {
-            let pool = OwnPool::reserve();
+            let pool = OwnPool::reserve(&self.options.name);
             add(self.open_wide(file, how, threads, pool.as_ref()).map_err(explain)?, pool)?;
         }
         Ok(sessions)

@@ -2,11 +2,12 @@
 //!
 //! Threads that spin between operators make a run up to a third shorter than threads that sleep. ONNX Runtime can end the
 //! spinning with the run only for a pool that belongs to one session: a shared one would spin for some 40 ms after each
-//! request. So the first few wide sessions get a spinning pool each, and all others share one that never spins.
+//! request. So the first few models get a spinning pool each, and all others share one that never spins.
 
 use std::{
+    collections::BTreeSet,
     num::NonZeroUsize,
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{Mutex, PoisonError},
     thread::{self, JoinHandle},
 };
 
@@ -18,18 +19,29 @@ use ort::{
 use super::STACK_BYTES;
 use crate::threads::yield_to_the_network;
 
-/// Most spinning pools in a process: for a detector, a classifier and the next version of one of them.
+/// Most models of a process with a spinning pool: a detector, a classifier and one more.
 pub const OWN_POOLS_MAX: usize = 3;
 
-static OWN_POOLS: AtomicUsize = AtomicUsize::new(0);
+/// Most spinning pools of one model. Its next version loads while the last one serves, and must not be slower for that.
+const POOLS_PER_MODEL_MAX: usize = 2;
 
-/// Counts as one of [`OWN_POOLS_MAX`] until it is dropped.
-pub(super) struct OwnPool(());
+/// The model of each spinning pool.
+static OWNERS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// Counts as a pool of its model until it is dropped.
+pub(super) struct OwnPool(String);
 
 impl OwnPool {
-    pub(super) fn reserve() -> Option<Self> {
-        let more = |count| (count < OWN_POOLS_MAX).then_some(count + 1);
-        OWN_POOLS.fetch_update(Ordering::AcqRel, Ordering::Acquire, more).ok().map(|_| Self(()))
+    pub(super) fn reserve(model: &str) -> Option<Self> {
+        let mut owners = OWNERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_room = match owners.iter().filter(|owner| *owner == model).count() {
+            0 => owners.iter().collect::<BTreeSet<_>>().len() < OWN_POOLS_MAX,
+            own => own < POOLS_PER_MODEL_MAX,
+        };
+        has_room.then(|| {
+            owners.push(model.to_owned());
+            Self(model.to_owned())
+        })
     }
 
     /// Gives a session a pool whose threads spin during a run, and sleep from its end.
@@ -45,7 +57,10 @@ impl OwnPool {
 
 impl Drop for OwnPool {
     fn drop(&mut self) {
-        OWN_POOLS.fetch_sub(1, Ordering::AcqRel);
+        let mut owners = OWNERS.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(at) = owners.iter().position(|owner| *owner == self.0) {
+            owners.swap_remove(at);
+        }
     }
 }
 
