@@ -7,8 +7,6 @@
 //! Only inlined code is compiled for the instructions that are chosen at run time. Hence `inline(always)`, and loops in
 //! the place of iterator adapters with closures. Arrays of vectors are indexed: an iterator would keep them in memory.
 
-#![expect(clippy::needless_range_loop, reason = "vectors stay in registers")]
-
 use fearless_simd::{Level, dispatch, i32x16, prelude::*, u8x16, u32x16};
 
 /// Fractional bits of Pillow's weights.
