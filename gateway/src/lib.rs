@@ -38,4 +38,5 @@ pub use lineside_gateway_core::{
 };
 pub use lineside_gateway_jobs::{Jobs, JobsConfig};
 pub use lineside_gateway_rpc::{quic::GatewayRpc, services::Services};
+pub use origin::is_origin_pattern;
 pub use server::{GatewayError, GatewayServer};

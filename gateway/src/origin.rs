@@ -8,15 +8,20 @@
 //! * one whose own name leads to the gateway, because its owner says so (DNS rebinding): there `Origin` and `Host` agree.
 //!   Names that only the network itself gives cannot be taken so, and with HTTPS a certificate proves the name.
 
+pub(crate) mod cors;
+mod pattern;
+
 use http::{HeaderMap, HeaderName, header, request::Parts, uri::Authority};
 use lineside_certs::WebName;
 use lineside_gateway_core::headers::OptionalHeaders as _;
 use lineside_wire::{Fault, FaultCode};
 
+pub use pattern::is_origin_pattern;
+
 /// How browsers say whether a page is of the host that it asks, over HTTPS and to `localhost`.
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// Checks where the page is from that sends this request; `allowed` are hosts whose pages may send any.
+/// Checks where the page is from that sends this request; pages that `allowed` lists may send any.
 ///
 /// # Errors
 /// 403: the page may not.
@@ -27,13 +32,15 @@ pub(crate) fn check(head: &Parts, allowed: &[String]) -> Result<(), Fault> {
             _ => Ok(()),
         };
     };
-    let origin = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-    let Some((scheme, page)) = origin.and_then(|(scheme, rest)| Some((scheme, host(rest)?))) else {
-        return Err(refused("a page that does not say where it is from"));
-    };
-    if allowed.iter().any(|host| host.eq_ignore_ascii_case(&page)) {
+    let origin = origin.to_str().unwrap_or_default();
+    if pattern::is_listed(origin, allowed) {
         return Ok(());
     }
+    let Some((scheme, page)) =
+        origin.split_once("://").and_then(|(scheme, rest)| Some((scheme, host(rest)?)))
+    else {
+        return Err(refused("a page that does not say where it is from"));
+    };
     if own(head).is_none_or(|own| own != page) {
         return Err(refused("a page of another host"));
     }
@@ -46,8 +53,7 @@ pub(crate) fn check(head: &Parts, allowed: &[String]) -> Result<(), Fault> {
 
 fn refused(what: &str) -> Fault {
     let text = format!(
-        "{what} may not send this request: if you trust it, list the host of its Origin in \
-         gateway.allowed_origins"
+        "{what} may not send this request: if you trust it, list its Origin in gateway.allowed_origins"
     );
     Fault::new(FaultCode::PermissionDenied, text)
 }

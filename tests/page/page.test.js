@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
+import { createServer } from "node:http";
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { after, test } from "node:test";
@@ -469,6 +470,39 @@ test("a gateway with a route shows its upstream, who answered, and when the upst
   } finally {
     hq.close();
     edge.close();
+  }
+});
+
+test("a page of a listed origin streams a chat, and one of another origin cannot", async () => {
+  const site = createServer((_, response) => response.setHeader("Content-Type", "text/html").end("<title>Panel</title>"));
+  await new Promise((listening) => site.listen(0, "127.0.0.1", listening));
+  const [listed, other] = ["localhost", "127.0.0.1"].map((host) => `http://${host}:${site.address().port}`);
+  const shared = new Cluster(join(OUT, "cors"));
+  const tab = await browser.newPage();
+  try {
+    const settings = join(shared.home, "lineside.toml");
+    writeFileSync(settings, `[gateway]\nallowed_origins = ["${listed}"]\n`);
+    await shared.start("press", ["up", "--config", settings]);
+    await shared.settle();
+    const chat = async (gateway) => {
+      const body = JSON.stringify({ model: "talk", stream: true, max_tokens: 5, messages: [{ role: "user", content: "the weld" }] });
+      // These headers need a preflight, as those of OpenAI's client library do.
+      const headers = { "Content-Type": "application/json", Authorization: "Bearer none", "X-Stainless-Lang": "js" };
+      const response = await fetch(`${gateway}/v1/chat/completions`, { method: "POST", headers, body });
+      let events = "";
+      for await (const text of response.body.pipeThrough(new TextDecoderStream())) events += text;
+      return { id: response.headers.get("x-request-id"), events };
+    };
+    await tab.goto(listed);
+    const { id, events } = await tab.evaluate(chat, shared.http("press"));
+    assert.match(id, /^[0-9a-f]{32}$/);
+    assert.match(events, /"content":"[^"][^]*data: \[DONE\]/);
+    await tab.goto(other);
+    await assert.rejects(tab.evaluate(chat, shared.http("press")), /Failed to fetch/);
+  } finally {
+    await tab.close();
+    shared.close();
+    site.close();
   }
 });
 

@@ -72,7 +72,7 @@ pub struct GatewayConfig {
     pub tls_names: Option<Vec<String>>,
     /// Proxies whose `X-Forwarded-For` is believed.
     pub trusted_proxies: Vec<Network>,
-    /// Hosts whose web pages may ask for work, beside the pages of the gateway itself: without scheme and port.
+    /// Hosts, origins and patterns of both, whose web pages may send requests and read responses.
     pub allowed_origins: Vec<String>,
     /// Whether programs on this machine may leave tensors in memory that they share with the gateway.
     pub shared_memory: bool,

@@ -1,6 +1,6 @@
 //! Web pages that somebody on the line's network has open, and what they can make the gateway do.
 
-use lineside_gateway::GatewayConfig;
+use lineside_gateway::{GatewayConfig, KeysMode};
 
 use crate::gate::{Gate, config};
 
@@ -69,4 +69,29 @@ async fn a_name_that_its_owner_leads_to_the_gateway_works_only_once_it_is_allowe
     gate.shared.reload(GatewayConfig { allowed_origins, ..config() });
     caller.write(rebound).await;
     assert_eq!(caller.reply().await.status, 200);
+}
+
+#[tokio::test]
+async fn a_listed_origin_gets_its_preflight_without_a_key_and_reads_every_response() {
+    let gate = Gate::open();
+    let allowed_origins = vec!["vscode-webview://*".to_owned()];
+    gate.shared.reload(GatewayConfig { allowed_origins, keys: KeysMode::Required, ..config() });
+    let mut caller = gate.caller().await;
+    let (origin, allows) = ("vscode-webview://1qdb4g0h", "access-control-allow-origin");
+    let head = format!("HTTP/1.1\r\nHost: press:8080\r\nOrigin: {origin}\r\n");
+    let asks = "Access-Control-Request-Method: POST\r\nAccess-Control-Request-Headers: authorization,x-a\r\n";
+    caller.write(format!("OPTIONS /v1/chat/completions {head}{asks}\r\n")).await;
+    let reply = caller.reply().await;
+    assert_eq!((reply.status, reply.header(allows)), (204, Some(origin)));
+    assert_eq!(reply.header("access-control-allow-headers"), Some("authorization,x-a"));
+    assert_eq!(reply.header("access-control-allow-credentials"), None);
+    for (path, status) in [("/v2/health/live", 200), ("/v1/models", 401), ("/nothing", 404)] {
+        caller.write(format!("GET {path} {head}\r\n")).await;
+        let reply = caller.reply().await;
+        assert_eq!((reply.status, reply.header(allows)), (status, Some(origin)), "{path}");
+        assert_eq!(reply.header("vary"), Some("Origin"), "{path}");
+    }
+    caller.write(post("/rpc", "press:8080", "Origin: https://1qdb4g0h\r\n")).await;
+    let reply = caller.reply().await;
+    assert_eq!((reply.status, reply.header(allows)), (403, None));
 }

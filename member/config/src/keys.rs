@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, ops::RangeInclusive, time::Duration};
 
 use lineside_certs::WebName;
-use lineside_gateway::Network;
+use lineside_gateway::{Network, is_origin_pattern};
 use tracing_subscriber::EnvFilter;
 
 use super::{
@@ -294,9 +294,9 @@ loopback and the advertised address."
     gateway.trusted_proxies: live "a list of at most 64 IP addresses and networks, for example [\"10.0.0.7\", \"10.1.0.0/16\"]",
         if |proxies: &Vec<Network>| proxies.len() <= PROXIES_MAX;
     "Proxies whose `X-Forwarded-For` is trusted. They can claim any client address."
-    gateway.allowed_origins: live "a list of at most 64 host names and addresses, for example [\"panel.example.com\"]",
+    gateway.allowed_origins: live "a list of at most 64 hosts or origins, for example [\"panel.example.com\", \"http://localhost:3000\", \"vscode-webview://*\"]",
         if |origins: &Vec<String>| is_origins(origins);
-    "Additional hosts whose web pages may send requests. See docs/operations/https.md#browsers."
+    "Origins whose web pages may send requests and read responses (CORS). See docs/operations/browsers.md."
     gateway.compression: live "true or false";
     "Compress responses if the client accepts it. Costs CPU, and tensors shrink little."
     gateway.keys: live "\"optional\" or \"required\"";
@@ -457,11 +457,7 @@ fn is_web_names(names: &[String]) -> bool {
 
 /// What a browser names as the host of a page's origin.
 fn is_origins(origins: &[String]) -> bool {
-    let is_host = |host: &String| {
-        let is_of_host = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | ':' | '[' | ']');
-        (1..=253).contains(&host.len()) && host.chars().all(is_of_host)
-    };
-    origins.len() <= ORIGINS_MAX && origins.iter().all(is_host)
+    origins.len() <= ORIGINS_MAX && origins.iter().all(|origin| is_origin_pattern(origin))
 }
 
 fn is_models(models: &[String]) -> bool {
