@@ -1,0 +1,279 @@
+//! Builds a response from the items of a generation, and writes its events. Pure.
+//!
+//! A response is the same with and without streaming: without, the events are not written.
+
+use std::mem;
+
+use http::StatusCode;
+use lineside_gateway_core::errors::Rejection;
+use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, ToolCall};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::output::{Item, ItemBody, Logprob, Part, Response, Status, usage};
+use crate::openai::errors::error_body;
+
+pub(super) struct Encoder {
+    response: Response,
+    events: Events,
+    /// The id and the content of the item that is being generated. It joins the output when it ends.
+    open: Option<(String, Part)>,
+    /// Whitespace outside a message, which by itself begins none: models write it around their calls.
+    blank: String,
+    /// Of the tokens whose text has not been sent.
+    logprobs: Vec<Logprob>,
+}
+
+/// Server-sent events that are not sent yet.
+struct Events {
+    is_stream: bool,
+    bytes: Vec<u8>,
+    sequence_number: u64,
+}
+
+#[derive(Serialize)]
+struct Event<'a> {
+    #[serde(rename = "type")]
+    kind: &'a str,
+    sequence_number: u64,
+    #[serde(flatten)]
+    place: Place<'a>,
+    #[serde(flatten)]
+    payload: Payload<'a>,
+}
+
+/// The item or content part that an event is about.
+#[derive(Clone, Copy, Default, Serialize)]
+struct Place<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    item_id: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output_index: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_index: Option<usize>,
+}
+
+#[derive(Clone, Copy, Serialize)]
+#[serde(untagged)]
+enum Payload<'a> {
+    Response { response: &'a Response },
+    Item { item: &'a Item },
+    Part { part: &'a Part },
+    Delta { delta: &'a str },
+    TextDelta { delta: &'a str, logprobs: &'a [Logprob] },
+    Reasoning { text: &'a str },
+    Text { text: &'a str, logprobs: &'a [Logprob] },
+    Arguments { name: &'a str, arguments: &'a str },
+    Error { code: &'a Value, message: &'a str, param: &'a Value, error: &'a Value },
+}
+
+impl Encoder {
+    pub(super) fn new(response: Response, is_stream: bool) -> Self {
+        let mut events = Events { is_stream, bytes: Vec::new(), sequence_number: 0 };
+        events.response("response.created", &response);
+        events.response("response.in_progress", &response);
+        Self { response, events, open: None, blank: String::new(), logprobs: Vec::new() }
+    }
+
+    pub(super) const fn response(&self) -> &Response {
+        &self.response
+    }
+
+    /// Returns the events since the last call.
+    pub(super) fn take_events(&mut self) -> Vec<u8> {
+        mem::take(&mut self.events.bytes)
+    }
+
+    /// Adds the next item of the generation. `now` is in seconds since 1970.
+    pub(super) fn push(&mut self, item: GeneratedItem, now: u64) {
+        if !item.reasoning.is_empty() {
+            self.logprobs.clear();
+            self.write(true, &item.reasoning);
+        }
+        self.logprobs.extend(Logprob::of(item.logprobs));
+        if !item.text.is_empty() {
+            self.text(&item.text);
+        }
+        for call in item.tool_calls {
+            self.call(call);
+        }
+        if let Some(end) = item.end {
+            self.finish(&end, item.reasoning_tokens, now);
+        }
+    }
+
+    /// Ends a stream whose generation has failed.
+    pub(super) fn fail(&mut self, rejection: &Rejection) {
+        // No done events: clients would take the item for a whole one.
+        if let Some((id, part)) = self.open.take() {
+            let body = Part::item(part.is_reasoning(), vec![part]);
+            self.response.output.push(Item { id, body, status: Status::Incomplete });
+        }
+        let body: Value = serde_json::from_slice(&error_body(rejection)).unwrap_or_default();
+        let (error, message) = (&body["error"], rejection.message());
+        // The specification has the members in the event; OpenAI's libraries raise an exception only for `error`.
+        let payload = Payload::Error { code: &error["code"], message, param: &error["param"], error };
+        self.events.send("error", Place::default(), payload);
+        let code = match rejection.status {
+            StatusCode::TOO_MANY_REQUESTS => "rate_limit_exceeded",
+            StatusCode::BAD_REQUEST => "invalid_prompt",
+            _ => "server_error",
+        };
+        self.response.status = Status::Failed;
+        self.response.error = json!({"code": code, "message": message});
+        self.events.response("response.failed", &self.response);
+    }
+
+    fn text(&mut self, text: &str) {
+        if self.open.as_ref().is_some_and(|(_, part)| !part.is_reasoning()) {
+            self.write(false, text);
+        } else {
+            self.blank.push_str(text);
+            if !text.trim().is_empty() {
+                self.begin_message();
+            }
+        }
+    }
+
+    fn begin_message(&mut self) {
+        let text = mem::take(&mut self.blank);
+        // The tokens before those of this text were reasoning, calls, or the marks around them.
+        let (mut first, mut bytes) = (self.logprobs.len(), 0);
+        while first > 0 && bytes < text.len() {
+            first -= 1;
+            bytes += self.logprobs[first].byte_length();
+        }
+        self.logprobs.drain(..first);
+        self.write(false, &text);
+    }
+
+    /// Appends to the open reasoning or message, which begins here if need be.
+    fn write(&mut self, is_reasoning: bool, delta: &str) {
+        if self.open.as_ref().is_none_or(|(_, part)| part.is_reasoning() != is_reasoning) {
+            self.close(Status::Completed);
+            self.begin(is_reasoning);
+        }
+        let Some((id, part)) = self.open.as_mut().filter(|_| !delta.is_empty()) else { return };
+        let place = Place::part(id, self.response.output.len());
+        match part {
+            Part::ReasoningText { text } => {
+                self.events.send("response.reasoning_text.delta", place, Payload::Delta { delta });
+                text.push_str(delta);
+            }
+            Part::OutputText { text, logprobs, .. } => {
+                let payload = Payload::TextDelta { delta, logprobs: &self.logprobs };
+                self.events.send("response.output_text.delta", place, payload);
+                text.push_str(delta);
+                logprobs.append(&mut self.logprobs);
+            }
+        }
+    }
+
+    fn begin(&mut self, is_reasoning: bool) {
+        let (prefix, part) = if is_reasoning {
+            ("rs", Part::ReasoningText { text: String::new() })
+        } else {
+            ("msg", Part::OutputText { text: String::new(), annotations: [], logprobs: Vec::new() })
+        };
+        let Item { id, .. } = self.announce(prefix, Part::item(is_reasoning, Vec::new()));
+        let place = Place::part(&id, self.response.output.len());
+        self.events.send("response.content_part.added", place, Payload::Part { part: &part });
+        self.open = Some((id, part));
+    }
+
+    fn close(&mut self, status: Status) {
+        let Some((id, part)) = self.open.take() else { return };
+        let place = Place::part(&id, self.response.output.len());
+        match &part {
+            Part::ReasoningText { text } => {
+                self.events.send("response.reasoning_text.done", place, Payload::Reasoning { text });
+            }
+            Part::OutputText { text, logprobs, .. } => {
+                self.events.send("response.output_text.done", place, Payload::Text { text, logprobs });
+            }
+        }
+        self.events.send("response.content_part.done", place, Payload::Part { part: &part });
+        self.add(Item { id, body: Part::item(part.is_reasoning(), vec![part]), status });
+    }
+
+    /// A node returns a call only when it is complete, so its arguments are one delta.
+    fn call(&mut self, ToolCall { id: call_id, name, arguments }: ToolCall) {
+        self.close(Status::Completed);
+        self.blank.clear();
+        self.logprobs.clear();
+        let body =
+            |arguments| ItemBody::FunctionCall { call_id: call_id.clone(), name: name.clone(), arguments };
+        let Item { id, .. } = self.announce("fc", body(String::new()));
+        let place = Place { content_index: None, ..Place::part(&id, self.response.output.len()) };
+        self.events.send(
+            "response.function_call_arguments.delta",
+            place,
+            Payload::Delta { delta: &arguments },
+        );
+        let payload = Payload::Arguments { name: &name, arguments: &arguments };
+        self.events.send("response.function_call_arguments.done", place, payload);
+        self.add(Item { id, body: body(arguments), status: Status::Completed });
+    }
+
+    fn announce(&mut self, prefix: &str, body: ItemBody) -> Item {
+        let item = Item { id: self.response.next_item_id(prefix), body, status: Status::InProgress };
+        self.events.item("response.output_item.added", self.response.output.len(), &item);
+        item
+    }
+
+    fn add(&mut self, item: Item) {
+        self.events.item("response.output_item.done", self.response.output.len(), &item);
+        self.response.output.push(item);
+    }
+
+    fn finish(&mut self, end: &GeneratedEnd, reasoning_tokens: u32, now: u64) {
+        let is_cut = end.reason == FinishReason::Length;
+        let has_answer = self.open.as_ref().is_some_and(|(_, part)| !part.is_reasoning())
+            || self.response.output.iter().any(|item| !matches!(item.body, ItemBody::Reasoning { .. }));
+        // Clients expect a message or a call in a completed response, even if the model wrote nothing.
+        if !has_answer && (!is_cut || !self.blank.is_empty()) {
+            self.begin_message();
+        }
+        let (status, event) = if is_cut {
+            self.response.incomplete_details = json!({"reason": "max_output_tokens"});
+            (Status::Incomplete, "response.incomplete")
+        } else {
+            self.response.completed_at = Some(now);
+            (Status::Completed, "response.completed")
+        };
+        self.close(status);
+        self.response.status = status;
+        self.response.usage = usage(end, reasoning_tokens);
+        self.events.response(event, &self.response);
+    }
+}
+
+impl<'a> Place<'a> {
+    const fn part(item_id: &'a str, output_index: usize) -> Self {
+        Self { item_id: Some(item_id), output_index: Some(output_index), content_index: Some(0) }
+    }
+}
+
+impl Events {
+    fn response(&mut self, kind: &str, response: &Response) {
+        self.send(kind, Place::default(), Payload::Response { response });
+    }
+
+    fn item(&mut self, kind: &str, index: usize, item: &Item) {
+        self.send(kind, Place { output_index: Some(index), ..Place::default() }, Payload::Item { item });
+    }
+
+    fn send(&mut self, kind: &str, place: Place<'_>, payload: Payload<'_>) {
+        if !self.is_stream {
+            return;
+        }
+        let event = Event { kind, sequence_number: self.sequence_number, place, payload };
+        self.sequence_number += 1;
+        let mut json = serde_json::to_vec(&event).expect("strings, numbers and JSON are JSON");
+        // Fields that are repeated from an indented request have line breaks, which would end the event's data.
+        json.retain(|byte| !matches!(byte, b'\n' | b'\r'));
+        for piece in ["event: ".as_bytes(), kind.as_bytes(), b"\ndata: ", &json, b"\n\n"] {
+            self.bytes.extend_from_slice(piece);
+        }
+    }
+}

@@ -1,0 +1,230 @@
+use lineside_wire::{Fault, FaultCode, FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob, ToolCall};
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::{Encoder, Response, ResponsesRequest, json::ENTRIES_MAX};
+
+fn parse(body: &Value) -> Result<ResponsesRequest, Fault> {
+    ResponsesRequest::parse(body.to_string().as_bytes())
+}
+
+fn messages(body: &Value) -> Value {
+    serde_json::from_str(parse(body).unwrap().messages.get()).unwrap()
+}
+
+#[test]
+fn instructions_and_leading_developer_messages_are_one_system_message() {
+    let input = json!([
+        {"role": "developer", "content": "Be brief."},
+        {"type": "message", "role": "user", "content": [{"type": "input_text", "text": "a"}, {"type": "input_text", "text": "b"}]},
+        {"role": "developer", "content": "Later."},
+    ]);
+    let expected = json!([
+        {"role": "system", "content": "You inspect.\n\nBe brief."},
+        {"role": "user", "content": "a\nb"},
+        {"role": "developer", "content": "Later."},
+    ]);
+    assert_eq!(messages(&json!({"instructions": "You inspect.", "input": input})), expected);
+    assert_eq!(
+        messages(&json!({"instructions": "", "input": "a"})),
+        json!([{"role": "user", "content": "a"}])
+    );
+}
+
+#[test]
+fn consecutive_assistant_items_are_one_turn() {
+    let input = json!([
+        {"type": "reasoning", "id": "rs_1", "summary": [], "content": [{"type": "reasoning_text", "text": "Hm."}]},
+        {"type": "message", "id": "msg_1", "role": "assistant", "content": [{"type": "output_text", "text": "Wait."}]},
+        {"type": "function_call", "call_id": "1", "name": "look", "arguments": "{}"},
+        {"type": "function_call", "call_id": "2", "name": "look", "arguments": "{}"},
+        {"type": "function_call_output", "call_id": "1", "output": "61"},
+        {"type": "function_call_output", "call_id": "2", "output": [{"type": "input_text", "text": "62"}]},
+        {"type": "reasoning", "summary": [], "content": null, "encrypted_content": "opaque"},
+    ]);
+    let call = |id| json!({"type": "function", "id": id, "function": {"name": "look", "arguments": "{}"}});
+    let expected = json!([
+        {"role": "assistant", "content": "Wait.", "reasoning_content": "Hm.", "tool_calls": [call("1"), call("2")]},
+        {"role": "tool", "content": "61", "tool_call_id": "1"},
+        {"role": "tool", "content": "62", "tool_call_id": "2"},
+    ]);
+    assert_eq!(messages(&json!({"input": input})), expected);
+}
+
+#[test]
+fn schemas_keep_their_order_and_allowed_tools_limit_the_tools() {
+    let schema = json!({"properties": {"z": {}, "a": {}}});
+    let request = parse(&json!({
+        "input": "?",
+        "text": {"format": {"type": "json_schema", "name": "part", "schema": schema}},
+        "tools": [{"type": "function", "name": "weld"}, {"type": "function", "name": "look", "parameters": schema}],
+        "tool_choice": {"type": "allowed_tools", "mode": "required", "tools": [{"type": "function", "name": "look"}]},
+    }))
+    .unwrap();
+    assert_eq!(
+        request.tools.unwrap().get(),
+        r#"[{"type":"function","function":{"name":"look","parameters":{"properties":{"z":{},"a":{}}}}}]"#
+    );
+    assert_eq!(request.options.tool_choice.unwrap().get(), r#""required""#);
+    assert_eq!(
+        request.options.response_format.unwrap().get(),
+        r#"{"type":"json_schema","json_schema":{"name":"part","schema":{"properties":{"z":{},"a":{}}}}}"#
+    );
+}
+
+#[test]
+fn what_is_not_supported_is_rejected_by_name() {
+    let part = |part: Value| json!([{"role": "user", "content": [part]}]);
+    let allowed =
+        json!({"type": "allowed_tools", "mode": "auto", "tools": [{"type": "function", "name": "x"}]});
+    for (field, value, expected) in [
+        ("previous_response_id", json!("resp_1"), "not stored"),
+        ("background", json!(true), "respond-async"),
+        ("input", json!(null), "input is missing"),
+        ("input", json!([]), "input is empty"),
+        ("input", json!(7), "input must be a string or an array"),
+        ("input", json!(vec![0; ENTRIES_MAX + 1]), "send fewer"),
+        ("input", json!([{"id": "msg_1"}]), "input[0] is an item_reference"),
+        ("input", json!([{"type": "web_search_call"}]), "web_search_call"),
+        ("input", json!([{"role": "tool", "content": "61"}]), "function_call_output"),
+        ("input", part(json!({"type": "input_image"})), "input[0].content[0] has the type \"input_image\""),
+        ("input", part(json!({"type": "input_text"})), "input[0].content[0].text is missing"),
+        ("tools", json!([{"type": "web_search"}]), "tools[0] has the type \"web_search\""),
+        ("tools", json!([{"type": "function", "function": {"name": "x"}}]), "tools[0].name is missing"),
+        ("tool_choice", json!({"type": "file_search"}), "file_search"),
+        ("tool_choice", allowed, "not in tools"),
+        ("text", json!({"verbosity": "low"}), "verbosity"),
+        ("text", json!({"format": {"type": "json_schema"}}), "text.format.schema is missing"),
+        ("reasoning", json!({"mode": "pro"}), "mode"),
+        ("max_output_tokens", json!(0), "max_output_tokens"),
+        ("metadata", json!("x"), "metadata"),
+    ] {
+        let mut body = json!({"input": "?"});
+        body[field] = value;
+        let message = parse(&body).err().map(|fault| fault.message).unwrap_or_default();
+        assert!(message.contains(expected), "{field}: {message:?} lacks {expected:?}");
+    }
+}
+
+/// An encoder for an indented request that has been given these items.
+fn encode(items: impl IntoIterator<Item = GeneratedItem>, is_stream: bool) -> Encoder {
+    let request =
+        ResponsesRequest::parse(b"{\"input\": \"?\", \"metadata\": {\r\n\"line\": \"4\"\n}}").unwrap();
+    let mut encoder =
+        Encoder::new(Response::new("1", "talk".to_owned(), request.into_echo().0, 5), is_stream);
+    for item in items {
+        encoder.push(item, 6);
+    }
+    encoder
+}
+
+fn whole(items: impl IntoIterator<Item = GeneratedItem>) -> Value {
+    serde_json::from_slice(&serde_json::to_vec(encode(items, false).response()).unwrap()).unwrap()
+}
+
+/// The events, which must be named for their types and numbered from 0.
+fn events(mut encoder: Encoder) -> Vec<Value> {
+    let stream = String::from_utf8(encoder.take_events()).unwrap();
+    let event = |(number, event): (usize, &str)| {
+        let [name, data] = event.lines().collect::<Vec<_>>()[..] else { panic!("not two lines: {event}") };
+        let data: Value = serde_json::from_str(data.strip_prefix("data: ").unwrap()).unwrap();
+        assert_eq!(name.strip_prefix("event: "), data["type"].as_str());
+        assert_eq!(data["sequence_number"], number);
+        data
+    };
+    stream.split_terminator("\n\n").enumerate().map(event).collect()
+}
+
+fn kinds(values: &[Value]) -> String {
+    let kinds = values.iter().map(|value| value["type"].as_str().unwrap().trim_start_matches("response."));
+    kinds.collect::<Vec<_>>().join(" ")
+}
+
+fn text(text: &str) -> GeneratedItem {
+    GeneratedItem { text: text.to_owned(), ..GeneratedItem::default() }
+}
+
+fn reasoning(text: &str) -> GeneratedItem {
+    GeneratedItem { reasoning: text.to_owned(), ..GeneratedItem::default() }
+}
+
+fn call() -> GeneratedItem {
+    let call = ToolCall { id: "abc234567".to_owned(), name: "look".to_owned(), arguments: "{}".to_owned() };
+    GeneratedItem { tool_calls: vec![call], ..GeneratedItem::default() }
+}
+
+fn end(reason: FinishReason) -> GeneratedItem {
+    let end = GeneratedEnd { reason, prompt_tokens: 5, cached_tokens: 2, completion_tokens: 3 };
+    GeneratedItem { end: Some(end), reasoning_tokens: 1, ..GeneratedItem::default() }
+}
+
+#[test]
+fn events_come_in_openais_order() {
+    let items = [text(""), reasoning("Hm."), text("Wait."), call(), text("\n"), end(FinishReason::ToolCalls)];
+    assert_eq!(
+        kinds(&events(encode(items, true))),
+        "created in_progress \
+         output_item.added content_part.added reasoning_text.delta reasoning_text.done content_part.done \
+         output_item.done \
+         output_item.added content_part.added output_text.delta output_text.done content_part.done \
+         output_item.done \
+         output_item.added function_call_arguments.delta function_call_arguments.done output_item.done \
+         completed"
+    );
+}
+
+#[test]
+fn only_a_completed_response_gets_an_empty_message() {
+    let completed = whole([reasoning("Hm."), end(FinishReason::Stop)]);
+    assert_eq!(kinds(completed["output"].as_array().unwrap()), "reasoning message");
+    let cut = whole([reasoning("Hm."), end(FinishReason::Length)]);
+    assert_eq!(kinds(cut["output"].as_array().unwrap()), "reasoning");
+    assert_eq!([&cut["status"], &cut["output"][0]["status"]], ["incomplete"; 2]);
+    assert_eq!(cut["incomplete_details"]["reason"], "max_output_tokens");
+    assert_eq!(cut["usage"]["output_tokens_details"]["reasoning_tokens"], 1);
+}
+
+#[test]
+fn logprobs_are_those_of_the_message() {
+    let with = |item: GeneratedItem, bytes: &[u8]| {
+        let token = TokenLogprob { token: 1, text: String::new(), bytes: bytes.to_vec(), logprob: -0.5 };
+        GeneratedItem { logprobs: vec![token], ..item }
+    };
+    let response = whole([
+        with(reasoning("Hm."), b"Hm."),
+        with(text(""), b"</think>"),
+        with(text(""), &[0xc3]),
+        with(text("é"), &[0xa9]),
+        end(FinishReason::Stop),
+    ]);
+    let logprobs = response["output"][1]["content"][0]["logprobs"].as_array().unwrap();
+    let bytes: Vec<_> = logprobs.iter().map(|token| token["bytes"].clone()).collect();
+    assert_eq!(bytes, [json!([0xc3]), json!([0xa9])]);
+}
+
+#[test]
+fn a_failed_stream_ends_with_an_error_and_the_partial_output() {
+    let mut encoder = encode([text("Half")], true);
+    encoder.fail(&Fault::new(FaultCode::Internal, "lost").into());
+    let events = events(encoder);
+    assert!(kinds(&events).ends_with("output_text.delta error failed"));
+    let [.., error, failed] = &events[..] else { panic!("too few events") };
+    assert_eq!([&error["message"], &error["error"]["message"]], ["lost"; 2]);
+    assert_eq!(failed["response"]["error"], json!({"code": "server_error", "message": "lost"}));
+    assert_eq!(failed["response"]["output"][0]["status"], "incomplete");
+}
+
+proptest! {
+    #[test]
+    fn any_split_of_a_stream_gives_the_same_response(
+        thoughts in prop::collection::vec("[a \n]{0,3}", 0..4),
+        pieces in prop::collection::vec("[bé \n]{0,3}", 0..6),
+    ) {
+        let split = thoughts.iter().map(|piece| reasoning(piece)).chain(pieces.iter().map(|piece| text(piece)));
+        let events = events(encode(split.chain([end(FinishReason::Stop)]), true));
+        let expected = whole([reasoning(&thoughts.concat()), text(&pieces.concat()), end(FinishReason::Stop)]);
+        prop_assert_eq!(&events[events.len() - 1]["response"], &expected);
+        let deltas = events.iter().filter(|event| event["type"] == "response.output_text.delta");
+        prop_assert_eq!(deltas.filter_map(|event| event["delta"].as_str()).collect::<String>(), pieces.concat());
+    }
+}
