@@ -13,8 +13,9 @@ use crate::{HubError, Reference, listing::Listing, reference::is_name_char};
 const GENAI_CONFIG: &str = "genai_config.json";
 
 /// The files that say how a graph's inputs are prepared and its outputs read.
-const COMPANIONS: [&str; 17] = [
+const COMPANIONS: [&str; 18] = [
     "added_tokens.json",
+    "additional_chat_templates/tool_use.jinja",
     "chat_template.jinja",
     "chat_template.json",
     "classes.txt",

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use lineside_node_repository::language_model::{
     CONFIG_BYTES_MAX, FolderError, ModelDescription, TEMPLATE, TOKENIZER, TOKENIZER_BYTES_MAX,
-    TOKENIZER_CONFIG, describe, files_hash, optional, read_text,
+    TOKENIZER_CONFIG, TOOL_USE_TEMPLATE, describe, files_hash, optional, read_text,
 };
 use serde::Deserialize;
 
@@ -39,26 +39,37 @@ impl ModelFolder {
         // Chat models end an answer with another token than the base model that their settings may be of.
         let end = marks.eos.as_deref().and_then(|mark| tokenizer.token(mark));
         model.end_tokens.extend(end.filter(|end| !model.end_tokens.contains(end)));
-        let template = template(folder, config, marks)?;
+        let template = template(folder, config.chat_template.as_ref(), marks)?;
         Ok(Self { model, tokenizer, template, files: files_hash(folder) })
     }
 }
 
+/// Files come before the templates in `tokenizer_config.json`, as in `transformers`.
 fn template(
     folder: &Path,
-    config: TokenizerConfig,
+    configured: Option<&Templates>,
     marks: Marks,
 ) -> Result<Option<ChatTemplate>, FolderError> {
-    let mut path = folder.join(TEMPLATE);
-    let source = if path.is_file() {
-        Some(read_text(&path, CONFIG_BYTES_MAX)?)
-    } else {
-        path = folder.join(TOKENIZER_CONFIG);
-        config.chat_template.and_then(Templates::chosen)
+    let configured = configured.filter(|_| !folder.join(TEMPLATE).is_file());
+    let source = |file: &str, configured: Option<&str>| {
+        let path = folder.join(file);
+        if path.is_file() {
+            return read_text(&path, CONFIG_BYTES_MAX).map(|source| Some((path, source)));
+        }
+        Ok(configured.map(|source| (folder.join(TOKENIZER_CONFIG), source.to_owned())))
     };
-    let template = source.map(|source| ChatTemplate::new(&source, marks)).transpose();
-    template
-        .map_err(|reason| FolderError::Unreadable { path, reason: format!("its chat template: {reason}") })
+    let tool_use = source(TOOL_USE_TEMPLATE, configured.and_then(|all| all.named("tool_use")))?;
+    let default = source(TEMPLATE, configured.and_then(Templates::chosen))?;
+    let Some((path, default)) = default.or_else(|| tool_use.clone()) else { return Ok(None) };
+    let mut template = ChatTemplate::new(&default, marks)
+        .map_err(|reason| FolderError::Unreadable { path, reason: format!("its chat template: {reason}") })?;
+    // The model can chat without it.
+    if let Some((path, source)) = tool_use
+        && let Err(reason) = template.set_tool_use(&source)
+    {
+        tracing::warn!(path = %path.display(), %reason, "the chat template tool_use is invalid and is not used");
+    }
+    Ok(Some(template))
 }
 
 /// The part of a `tokenizer_config.json` that matters here.
@@ -103,14 +114,17 @@ struct NamedTemplate {
 }
 
 impl Templates {
-    fn chosen(self) -> Option<String> {
+    /// The template for requests without tools.
+    fn chosen(&self) -> Option<&str> {
         match self {
             Self::One(template) => Some(template),
-            Self::Several(mut all) => {
-                let at = all.iter().position(|template| template.name == "default").unwrap_or_default();
-                (at < all.len()).then(|| all.swap_remove(at).template)
-            }
+            Self::Several(all) => self.named("default").or(all.first().map(|first| first.template.as_str())),
         }
+    }
+
+    fn named(&self, name: &str) -> Option<&str> {
+        let Self::Several(all) = self else { return None };
+        all.iter().find(|one| one.name == name).map(|one| one.template.as_str())
     }
 }
 

@@ -22,10 +22,11 @@ use crate::{
 const LEVELS_MAX: usize = 6;
 
 /// What a graph needs of its folder besides the [`DESCRIPTIONS`].
-const COMPANIONS: [&str; 6] = [
+const COMPANIONS: [&str; 7] = [
     TOKENIZER,
     TOKENIZER_CONFIG,
     TEMPLATE,
+    "additional_chat_templates",
     "generation_config.json",
     "sentence_bert_config.json",
     "special_tokens_map.json",

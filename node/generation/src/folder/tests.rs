@@ -3,10 +3,12 @@ use std::{fs, num::NonZeroU16};
 use lineside_disk::text;
 use lineside_node_repository::language_model::{TensorNames, graph_in};
 use lineside_wire::Sampling;
+use serde_json::value::RawValue;
 use tempfile::TempDir;
 
 use super::*;
-use crate::request::{ChatMessage, TemplateOptions};
+use crate::request::{ChatMessage, Ending, TemplateOptions};
+use crate::template::Chat;
 use crate::test_tokenizer::bytes_file;
 
 struct Folder(TempDir);
@@ -27,6 +29,18 @@ impl Folder {
 
     fn read(&self) -> ModelFolder {
         ModelFolder::read(self.0.path()).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    fn prompt(&self, has_tools: bool) -> String {
+        let tools = has_tools.then(|| RawValue::from_string("[{}]".to_owned()).unwrap());
+        let chat = Chat {
+            messages: &[ChatMessage::new("user", "x")],
+            tools: tools.as_deref(),
+            options: &TemplateOptions::new(),
+            ending: Ending::default(),
+            now: 0,
+        };
+        self.read().template.unwrap().render(&chat, &|| false).unwrap()
     }
 
     fn refused(&self) -> String {
@@ -60,14 +74,7 @@ fn a_folder_of_onnx_runtime_genai_is_read_as_it_is() {
         read.model.sampling,
         Sampling { temperature: Some(0.6), top_k: Some(50), ..Sampling::default() }
     );
-    let text = read.template.unwrap().render(
-        &[ChatMessage::new("user", "x")],
-        None,
-        &TemplateOptions::new(),
-        0,
-        &|| false,
-    );
-    assert_eq!(text, Ok("<end>!".to_owned()));
+    assert_eq!(folder.prompt(false), "<end>!");
 }
 
 const CONFIG: &str = r#"{"architectures": ["LlamaForCausalLM"], "eos_token_id": 2, "max_position_embeddings": 8192, "extra": 1}"#;
@@ -88,17 +95,18 @@ fn a_folder_of_hugging_face_is_read_as_it_is() {
     let read = folder.read();
     assert_eq!((folder.graph().as_deref(), read.model.context), (Some("onnx/model.onnx"), 8192));
     assert_eq!((read.model.end_tokens.as_slice(), read.model.sampling.temperature), (&[3, 4][..], Some(0.0)));
-    let written = |folder: &Folder| {
-        let template = folder.read().template.unwrap();
-        template
-            .render(&[ChatMessage::new("user", "x")], None, &TemplateOptions::new(), 0, &|| false)
-            .unwrap()
-    };
-    assert_eq!(written(&folder), "d");
+    assert_eq!([folder.prompt(false), folder.prompt(true)], ["d", "t"]);
 
     folder.put("onnx/model_q4.onnx", b"x");
     folder.put("chat_template.jinja", b"j");
-    assert_eq!((folder.graph().as_deref(), written(&folder).as_str()), (Some("onnx/model_q4.onnx"), "j"));
+    assert_eq!((folder.graph().as_deref(), folder.prompt(true).as_str()), (Some("onnx/model_q4.onnx"), "j"));
+
+    let files = folder.read().files;
+    folder.put(TOOL_USE_TEMPLATE, b"u");
+    assert_eq!([folder.prompt(false), folder.prompt(true)], ["j", "u"]);
+    assert_ne!(folder.read().files, files);
+    folder.put(TOOL_USE_TEMPLATE, b"{% for %}");
+    assert_eq!(folder.prompt(true), "j");
 }
 
 #[test]
@@ -152,11 +160,7 @@ fn a_folder_means_the_same_however_its_files_were_saved() {
             let folder = Folder::new(&files);
             folder.put("decoder.onnx", b"x");
             folder.put(name, &bytes);
-            let template = folder.read().template.unwrap();
-            let prompt =
-                template
-                    .render(&[ChatMessage::new("user", "x")], None, &TemplateOptions::new(), 0, &|| false);
-            assert_eq!(prompt.as_deref(), Ok("user\nx\nassistant"), "{name} with {variant}");
+            assert_eq!(folder.prompt(false), "user\nx\nassistant", "{name} with {variant}");
         }
     }
 }

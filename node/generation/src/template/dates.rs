@@ -21,6 +21,18 @@ pub(super) fn written(format: &str, seconds: u64) -> String {
             Some('y') => text += &format!("{:02}", time.year() % 100),
             Some('m') => text += &format!("{:02}", u8::from(time.month())),
             Some('d') => text += &format!("{:02}", time.day()),
+            Some('e') => text += &format!("{:2}", time.day()),
+            Some('j') => text += &format!("{:03}", time.ordinal()),
+            Some('F') => text += &written("%Y-%m-%d", seconds),
+            Some('T') => text += &written("%H:%M:%S", seconds),
+            Some('I') => text += &format!("{:02}", (time.hour() + 11) % 12 + 1),
+            Some('p') => text += if time.hour() < 12 { "AM" } else { "PM" },
+            // Without padding, as in `%-d`.
+            Some('-') => {
+                let mark = letters.next().filter(|mark| *mark != '-').unwrap_or('%');
+                let padded = written(&String::from_iter(['%', mark]), seconds);
+                text += &padded.trim().parse::<u32>().map(|number| number.to_string()).unwrap_or(padded);
+            }
             Some('B') => text += &month,
             Some('b') => text += &month[..3],
             Some('A') => text += &weekday,

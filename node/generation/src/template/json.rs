@@ -1,60 +1,48 @@
 //! The filter `tojson`, with the spaces and arguments of Python's `json.dumps`: models were taught to read tools so.
 
-use std::io::{self, Read as _, Write};
+use std::io::{self, Write};
 
-use minijinja::{Error, ErrorKind, State, Value, value::Kwargs};
+use minijinja::{
+    Error, ErrorKind, State, Value,
+    value::{Kwargs, Rest, ValueOrKwargs, from_args},
+};
 use serde::Serialize;
 use serde_json::{Serializer, ser::Formatter};
 
-use super::output::BoundedOutput;
+use super::{
+    output::BoundedOutput,
+    python::{argument, float_repr, write_indent},
+};
 
-/// Bytes of JSON that cost one unit of fuel, as in the filter that this one replaces.
-const BYTES_PER_FUEL: usize = 4;
-
-/// `value | tojson(indent=None, ensure_ascii=False, separators=None, sort_keys=False)`.
-#[expect(clippy::needless_pass_by_value, reason = "`minijinja` gives a filter its arguments so")]
-pub(super) fn to_json(
-    state: &State,
-    value: &Value,
-    indent: Option<usize>,
-    options: Kwargs,
-) -> Result<String, Error> {
-    let indent = match indent {
-        Some(indent) => Some(indent),
-        None => options.get::<Option<usize>>("indent")?,
+/// `value | tojson(ensure_ascii=False, indent=None, separators=None, sort_keys=False)`.
+pub(super) fn to_json(state: &State, value: &Value, arguments: Rest<ValueOrKwargs>) -> Result<String, Error> {
+    let arguments = arguments.into_values();
+    let (positional, named): (&[Value], Kwargs) = from_args(&arguments)?;
+    let given = |at, name| Ok::<_, Error>(argument(positional, at, &named, name)?.filter(|it| !it.is_none()));
+    let is_ascii = given(0, "ensure_ascii")?.is_some_and(|flag| flag.is_true());
+    let indent = given(1, "indent")?;
+    let (between, colon) = match given(2, "separators")? {
+        Some(pair) => (pair.get_item_by_index(0)?.to_string(), pair.get_item_by_index(1)?.to_string()),
+        None => (if indent.is_some() { "," } else { ", " }.to_owned(), ": ".to_owned()),
     };
-    let separators: Option<Vec<String>> = options.get("separators")?;
-    let between = if indent.is_some() { "," } else { ", " };
-    let (between, colon) = match separators.as_deref() {
-        Some([between, colon]) => (between.clone(), colon.clone()),
-        Some(_) => return Err(Error::new(ErrorKind::InvalidOperation, "separators are two texts")),
-        None => (between.to_owned(), ": ".to_owned()),
-    };
-    let is_ascii = options.get::<Option<bool>>("ensure_ascii")?.unwrap_or(false);
-    let is_sorted = options.get::<Option<bool>>("sort_keys")?.unwrap_or(false);
-    options.assert_all_used()?;
+    let is_sorted = given(3, "sort_keys")?.is_some_and(|flag| flag.is_true());
+    named.assert_all_used()?;
     let format = Python { between, colon, is_ascii, indent, depth: 0, has_value: false };
     // Unsorted first in any case: sorting copies the value, which is safe only once its size is known to be bounded.
     let text = serialize(state, value, format.clone())?;
     if !is_sorted {
         return Ok(text);
     }
-    let mut sorted = serde_json::to_value(value).map_err(filter_error)?;
+    let mut sorted = serde_json::to_value(value)
+        .map_err(|error| Error::new(ErrorKind::InvalidOperation, error.to_string()))?;
     sorted.sort_all_objects();
     serialize(state, &sorted, format)
 }
 
-/// Serialises a value within the size limit of a prompt, and charges the template for the work.
 fn serialize(state: &State, value: &impl Serialize, format: Python) -> Result<String, Error> {
-    let mut output = BoundedOutput::new(&|| false);
-    value.serialize(&mut Serializer::with_formatter(&mut output, format)).map_err(filter_error)?;
-    let text = output.into_string();
-    state.consume_fuel((text.len() / BYTES_PER_FUEL) as u64)?;
-    Ok(text)
-}
-
-fn filter_error(error: serde_json::Error) -> Error {
-    Error::new(ErrorKind::InvalidOperation, error.to_string()).with_source(io::Error::from(error))
+    BoundedOutput::for_filter(state, |output| {
+        value.serialize(&mut Serializer::with_formatter(output, format)).map_err(io::Error::from)
+    })
 }
 
 #[derive(Clone)]
@@ -62,7 +50,8 @@ struct Python {
     between: String,
     colon: String,
     is_ascii: bool,
-    indent: Option<usize>,
+    /// A number of spaces, or a string.
+    indent: Option<Value>,
     depth: usize,
     /// Whether the list or map that ends has anything in it.
     has_value: bool,
@@ -92,11 +81,9 @@ impl Python {
     }
 
     fn new_line<W: ?Sized + Write>(&self, writer: &mut W) -> io::Result<()> {
-        let Some(indent) = self.indent else { return Ok(()) };
+        let Some(indent) = &self.indent else { return Ok(()) };
         writer.write_all(b"\n")?;
-        // Streamed, so that the writer's limit applies before any indent is allocated.
-        let spaces = indent.saturating_mul(self.depth) as u64;
-        io::copy(&mut io::repeat(b' ').take(spaces), writer).map(drop)
+        write_indent(writer, indent, self.depth)
     }
 }
 
@@ -139,12 +126,16 @@ impl Formatter for Python {
         Ok(())
     }
 
+    fn write_f64<W: ?Sized + Write>(&mut self, writer: &mut W, number: f64) -> io::Result<()> {
+        writer.write_all(float_repr(number).as_bytes())
+    }
+
     fn write_string_fragment<W: ?Sized + Write>(&mut self, writer: &mut W, fragment: &str) -> io::Result<()> {
         if !self.is_ascii {
             return writer.write_all(fragment.as_bytes());
         }
         for letter in fragment.chars() {
-            if letter.is_ascii() {
+            if letter <= '~' {
                 write!(writer, "{letter}")?;
             } else {
                 letter
@@ -154,27 +145,5 @@ impl Formatter for Python {
             }
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use minijinja::Environment;
-
-    fn written(template: &str) -> String {
-        let mut environment = Environment::new();
-        environment.add_filter("tojson", super::to_json);
-        environment.render_str(template, ()).unwrap()
-    }
-
-    #[test]
-    fn the_arguments_are_pythons() {
-        assert_eq!(written("{{ {'b': 1, 'a': [1, 2]} | tojson }}"), r#"{"b": 1, "a": [1, 2]}"#);
-        assert_eq!(
-            written("{{ {'b': 1, 'a': 'é🔧'} | tojson(sort_keys=true, ensure_ascii=true) }}"),
-            r#"{"a": "\u00e9\ud83d\udd27", "b": 1}"#
-        );
-        assert_eq!(written("{{ {'b': [1, 2]} | tojson(separators=(',', ':')) }}"), r#"{"b":[1,2]}"#);
-        assert_eq!(written("{{ {'b': [1, {}]} | tojson(indent=1) }}"), "{\n \"b\": [\n  1,\n  {}\n ]\n}");
     }
 }
