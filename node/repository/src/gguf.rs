@@ -15,9 +15,11 @@
 mod architecture;
 mod blocks;
 mod cache;
+mod entries;
 mod graph;
 mod header;
 mod onnx;
+mod rope;
 #[cfg(test)]
 mod tests;
 mod tokenizer;
@@ -68,10 +70,19 @@ pub enum GgufError {
     )]
     CutOff { bytes: u64, needed: u64 },
     /// A kind of model whose answers were not compared with those of llama.cpp.
-    #[error("files of the family {0} are not supported; a folder of ONNX is: docs/guides/language-models.md")]
+    #[error(
+        "files of the family {0} are not supported: run it in llama.cpp or Ollama, and route to that \
+         (docs/guides/upstreams.md)"
+    )]
     Family(String),
+    /// An embedding or reranking model, with the entry that says so.
+    #[error(
+        "it is an embedding or reranking model ({0}), and GGUF files are served only for text generation: use its ONNX \
+         export (docs/guides/embeddings.md, docs/guides/reranking.md)"
+    )]
+    NotGenerating(String),
     /// Something else that is not served.
-    #[error("{0}; a folder of ONNX may be: docs/guides/language-models.md")]
+    #[error("{0}; llama.cpp or Ollama may serve it as an upstream: docs/guides/upstreams.md")]
     Unsupported(String),
     /// The graph has no room on the disk.
     #[error(
@@ -128,6 +139,17 @@ pub(crate) fn check(file: &Path) -> Result<GgufFacts, GgufError> {
 fn check_header(header: &Header) -> Result<GgufFacts, GgufError> {
     let (facts, vocabulary) = facts(header)?;
     tokenizer::files(&header.metadata, vocabulary)?;
+    let [mirostat, xtc] = ["general.sampling.mirostat", "general.sampling.xtc_probability"];
+    for (key, is_on) in [
+        (mirostat, header.metadata.number(mirostat)?.is_some_and(|version| version > 0)),
+        (xtc, header.metadata.float(xtc)?.is_some_and(|probability| probability > 0.0)),
+    ] {
+        if is_on {
+            return Err(GgufError::Unsupported(format!(
+                "its entry {key} turns on a sampler that is not supported"
+            )));
+        }
+    }
     Ok(facts)
 }
 

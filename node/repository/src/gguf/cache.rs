@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use tracing::{debug, info, warn};
 
 use super::{GgufError, WEIGHTS, architecture::Architecture, graph, header::Header, tokenizer, weights};
-use crate::{scan::scan, settings::ModelLimits};
+use crate::{language_model::END_TOKENS, scan::scan, settings::ModelLimits};
 
 /// The directory of the folders, in the node's cache.
 const DIRECTORY: &str = "gguf";
@@ -29,7 +29,7 @@ const UNFINISHED: &str = ".converting-";
 const LEFT_BEHIND_AFTER: Duration = Duration::from_secs(3600);
 
 /// How folders end that this version makes: another one may make another graph, or other files beside it.
-const VERSION: &str = concat!("-", env!("CARGO_PKG_VERSION"), "-3");
+const VERSION: &str = concat!("-", env!("CARGO_PKG_VERSION"), "-4");
 
 const GRAPH: &str = "model.onnx";
 const ORIGIN: &str = "origin.json";
@@ -158,7 +158,8 @@ fn write(file: &Path, folder: &Path) -> Result<(), GgufError> {
         header.metadata.float(&format!("general.sampling.{name}")).map(|value| value.unwrap_or(usual))
     };
     let temperature = sampling("temp", 0.8)?;
-    let config = json!({
+    let penalty = sampling("penalty_repeat", 1.0)?;
+    let mut config = json!({
         "model": {
             "type": architecture.family.name(),
             "context_length": architecture.context,
@@ -171,13 +172,23 @@ fn write(file: &Path, folder: &Path) -> Result<(), GgufError> {
             "top_k": header.metadata.number("general.sampling.top_k")?.unwrap_or(40),
             "top_p": sampling("top_p", 0.95)?,
             "min_p": sampling("min_p", 0.05)?,
-            "repetition_penalty": sampling("penalty_repeat", 1.0)?,
+            "repetition_penalty": penalty,
         },
     });
+    // Only where it matters: these files are hashed, and a generation fails over only to a node with the same hash.
+    if penalty != 1.0 {
+        // -1, which is no unsigned number, stands for all tokens, and so does null.
+        let window = header.metadata.number("general.sampling.penalty_last_n").ok();
+        config["search"]["repeat_last_n"] = json!(window.map(|window| window.unwrap_or(64)));
+    }
+    if architecture.is_corrected() {
+        config["model"]["graph_revision"] = 2.into();
+    }
     let written = write_weights(file, folder, &plan).and_then(|()| {
         fs::write(folder.join("genai_config.json"), config.to_string())?;
         fs::write(folder.join("tokenizer.json"), texts.tokenizer.to_string())?;
         fs::write(folder.join("tokenizer_config.json"), texts.config.to_string())?;
+        fs::write(folder.join(END_TOKENS), json!(texts.other_end_tokens).to_string())?;
         fs::write(folder.join(GRAPH), &plan.model)
     });
     written.map_err(|error| match error.kind() {

@@ -8,20 +8,22 @@
 //! Pure: this decides, and `weights` writes. A tensor that has no place in the graph is a reason to refuse the file: what it
 //! does to the others is not known.
 
+mod attention;
 mod product;
 
 use std::{collections::BTreeSet, slice};
 
 use super::{
     GgufError, WEIGHTS,
-    architecture::{Architecture, Family},
+    architecture::{Architecture, Family, Scales},
     header::{Header, Tensor},
     onnx::{
         Attribute::{Float, Int},
-        FLOAT, INT32, INT64,
+        FLOAT, INT64,
         Length::{Is, Varies},
         MICROSOFT, OnnxGraph,
     },
+    rope::Rope,
 };
 use product::{Matrix, Storage};
 
@@ -47,18 +49,7 @@ pub(super) enum Piece {
     /// A tensor as whole numbers of so many bits, their scales, and their biases where the graph takes them.
     Blocks { tensor: Tensor, bits: u64, offset: u64, scales: u64, biases: Option<u64> },
     /// The cosines and sines of rotary embeddings, for each position and each pair of numbers of a head.
-    RotaryTables { positions: u64, frequencies: RotaryFrequencies, cosines: u64, sines: u64 },
-}
-
-/// What the frequencies of rotary embeddings follow from.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct RotaryFrequencies {
-    pub(super) pairs: u64,
-    pub(super) base: f64,
-    /// By how much positions are pressed together.
-    pub(super) scaling: f64,
-    /// By how much further for each pair, as Llama 3 has it.
-    pub(super) factors: Option<Tensor>,
+    RotaryTables { positions: u64, rope: Rope, factors: Option<Tensor>, cosines: u64, sines: u64 },
 }
 
 /// Plans the graph.
@@ -72,6 +63,7 @@ pub(super) fn plan(header: &Header, model: &Architecture) -> Result<Plan, GgufEr
         graph: OnnxGraph::default(),
         used: BTreeSet::new(),
         pieces: Vec::new(),
+        ropes: Vec::new(),
         end: 0,
     };
     let vocabulary = planner.whole()?;
@@ -91,25 +83,27 @@ struct Planner<'a> {
     graph: OnnxGraph,
     used: BTreeSet<String>,
     pieces: Vec<Piece>,
+    /// The rotary embeddings that have tables so far.
+    ropes: Vec<Rope>,
     /// Where the next constant lies.
     end: u64,
 }
 
-const ROPE_FACTORS: &str = "rope_freqs.weight";
 const EMBEDDING: &str = "token_embd.weight";
 
 impl Planner<'_> {
     /// Gives how many tokens have numbers.
     fn whole(&mut self) -> Result<u64, GgufError> {
-        let Architecture { layers, width, kv_heads, head_size, .. } = *self.model;
+        let Architecture { width, kv_heads, head_size, scales, .. } = *self.model;
         let embedding = self.embedding()?;
-        let shared = self.lengths_and_rotary()?;
-        let mut x = self.embedded(&embedding);
+        let lengths = self.lengths();
+        let embedded = self.embedded(&embedding);
+        let mut x = self.scaled(embedded, scales.embedding);
         let (batch, past, total) = (Varies("batch"), Varies("past"), Varies("total"));
         self.graph.input("input_ids", INT64, &[batch, Varies("sequence")]);
         self.graph.input("attention_mask", INT64, &[batch, total]);
-        for layer in 0..layers {
-            x = self.layer(layer, &x, &shared)?;
+        for layer in 0..self.model.layers.len() {
+            x = self.layer(layer, &x, &lengths)?;
             for part in ["key", "value"] {
                 let shape = |length| [batch, Is(kv_heads), length, Is(head_size)];
                 self.graph.input(&format!("past_key_values.{layer}.{part}"), FLOAT, &shape(past));
@@ -120,75 +114,60 @@ impl Planner<'_> {
         self.graph.integers("last", INT64, &[1], &[-1]);
         let x = self.graph.node("Gather", &[&x, "last"], &[("axis", Int(1))]);
         let x = self.norm(&x, "output_norm", width)?;
-        let vocabulary = embedding.rows;
-        if self.header.tensors.contains_key("output.weight") {
-            self.product(&x, width, &[("output".to_owned(), vocabulary)], "logits")?;
-        } else {
-            self.multiply(&x, &embedding, "logits");
-        }
-        self.graph.output("logits", FLOAT, &[batch, Is(1), Is(vocabulary)]);
-        Ok(vocabulary)
+        self.logits(&x, &embedding)?;
+        self.graph.output("logits", FLOAT, &[batch, Is(1), Is(embedding.rows)]);
+        Ok(embedding.rows)
     }
 
-    fn layer(&mut self, layer: u64, x: &str, shared: &[String; 4]) -> Result<String, GgufError> {
-        let Architecture { family, width, heads, kv_heads, head_size, .. } = *self.model;
+    fn logits(&mut self, x: &str, embedding: &Matrix) -> Result<(), GgufError> {
+        let Scales { logit_divisor, logit_cap, .. } = self.model.scales;
+        let last_factor = logit_cap.or(logit_divisor.map(f64::recip));
+        let mut logits = if last_factor.is_some() { "head" } else { "logits" }.to_owned();
+        if self.header.tensors.contains_key("output.weight") {
+            self.product(x, self.model.width, &[("output".to_owned(), embedding.rows)], &logits)?;
+        } else {
+            self.multiply(x, embedding, &logits);
+        }
+        if let Some(cap) = logit_cap {
+            let scaled = self.scaled(logits, Some(cap.recip()));
+            logits = self.graph.node("Tanh", &[&scaled], &[]);
+        }
+        if let Some(factor) = last_factor {
+            let factor = self.graph.scalar(factor as f32);
+            self.graph.node_with("Mul", "", &[&logits, &factor], &["logits"], &[]);
+        }
+        Ok(())
+    }
+
+    fn layer(&mut self, layer: usize, x: &str, lengths: &[String; 2]) -> Result<String, GgufError> {
+        let width = self.model.width;
         let name = |part: &str| format!("blk.{layer}.{part}");
         let normed = self.norm(x, &name("attn_norm"), width)?;
-        let mut inputs = self.queries_keys_values(layer, &normed)?;
-        inputs.extend(["key", "value"].map(|part| format!("past_key_values.{layer}.{part}")));
-        inputs.extend_from_slice(shared);
-        let seen = name("seen");
-        let present = ["key", "value"].map(|part| format!("present.{layer}.{part}"));
-        let has_interleaved_rotary = i64::from(family.has_interleaved_rotary());
-        self.graph.node_with(
-            "GroupQueryAttention",
-            MICROSOFT,
-            &inputs.iter().map(String::as_str).collect::<Vec<_>>(),
-            &[&seen, &present[0], &present[1]],
-            &[
-                ("num_heads", Int(heads.cast_signed())),
-                ("kv_num_heads", Int(kv_heads.cast_signed())),
-                ("do_rotary", Int(1)),
-                ("rotary_interleaved", Int(has_interleaved_rotary)),
-            ],
-        );
-        let output = [(name("attn_output"), width)];
-        let attended = self.product(&seen, heads * head_size, &output, &name("attended"))?;
-        let x = self.graph.node("Add", &[x, &attended], &[]);
+        let attended = self.attention(layer, &normed, lengths)?;
+        let x = self.residual(x, attended, &name("post_attention_norm"))?;
         let normed = self.norm(&x, &name("ffn_norm"), width)?;
         let down = self.gated_network(layer, &normed)?;
-        Ok(self.graph.node("Add", &[&x, &down], &[]))
+        self.residual(&x, down, &name("post_ffw_norm"))
     }
 
-    /// The first three inputs of the attention.
-    fn queries_keys_values(&mut self, layer: u64, x: &str) -> Result<Vec<String>, GgufError> {
-        let Architecture { family, width, heads, kv_heads, head_size, .. } = *self.model;
-        let name = |part: &str| format!("blk.{layer}.attn_{part}");
-        let parts = [("q", heads), ("k", kv_heads), ("v", kv_heads)];
-        let linears = parts.map(|(part, heads)| (name(part), heads * head_size));
-        let has_norms = family == Family::Qwen3;
-        if !has_norms && self.can_fuse(&linears) {
-            // The attention takes all three in the place of the queries.
-            return Ok(vec![self.product(x, width, &linears, &name("qkv"))?, String::new(), String::new()]);
-        }
-        let mut inputs = Vec::new();
-        for ((part, heads), linear) in parts.into_iter().zip(&linears) {
-            let product = self.product(x, width, slice::from_ref(linear), &name(part))?;
-            inputs.push(if has_norms && part != "v" {
-                self.head_norm(&product, &name(&format!("{part}_norm")), heads)?
-            } else {
-                product
-            });
-        }
-        Ok(inputs)
+    /// Adds a block's output to the residual stream `x`. Gemma 3 normalises it first.
+    fn residual(&mut self, x: &str, output: String, norm: &str) -> Result<String, GgufError> {
+        let Architecture { family, width, scales, .. } = *self.model;
+        let output = if family == Family::Gemma3 { self.norm(&output, norm, width)? } else { output };
+        let output = self.scaled(output, scales.residual);
+        Ok(self.graph.node("Add", &[x, &output], &[]))
     }
 
-    fn gated_network(&mut self, layer: u64, x: &str) -> Result<String, GgufError> {
-        let width = self.model.width;
+    fn gated_network(&mut self, layer: usize, x: &str) -> Result<String, GgufError> {
+        let Architecture { family, width, .. } = *self.model;
         let name = |part: &str| format!("blk.{layer}.ffn_{part}");
-        let inner = self.tensor(&name("gate.weight"))?.rows;
+        let inner = self.tensor(&name("down.weight"))?.columns;
         let (gate, up) = (name("gate"), name("up"));
-        let linears = [(gate.clone(), inner), (up.clone(), inner)];
+        let linears = match family {
+            // The rows of its gate come first in this tensor.
+            Family::Phi3 => vec![(up.clone(), inner.saturating_mul(2))],
+            _ => vec![(gate.clone(), inner), (up.clone(), inner)],
+        };
         if self.can_fuse(&linears) {
             let both = self.product(x, width, &linears, &name("gate_up"))?;
             self.graph.node_with("Split", "", &[&both], &[&gate, &up], &[("axis", Int(-1))]);
@@ -197,34 +176,21 @@ impl Planner<'_> {
                 self.product(x, width, slice::from_ref(linear), &linear.0)?;
             }
         }
-        let open = self.graph.node("Sigmoid", &[&gate], &[]);
-        let gate = self.graph.node("Mul", &[&gate, &open], &[]);
-        let gated = self.graph.node("Mul", &[&gate, &up], &[]);
+        let activated = name("activated");
+        if family == Family::Gemma3 {
+            self.graph.node_with("FastGelu", MICROSOFT, &[&gate], &[&activated], &[]);
+        } else {
+            let open = self.graph.node("Sigmoid", &[&gate], &[]);
+            self.graph.node_with("Mul", "", &[&gate, &open], &[&activated], &[]);
+        }
+        let gated = self.graph.node("Mul", &[&activated, &up], &[]);
         self.product(&gated, inner, &[(name("down"), width)], &name("down"))
     }
 
-    /// How many tokens each row has and the longest one, as the attention wants them; and how it turns keys and queries.
-    fn lengths_and_rotary(&mut self) -> Result<[String; 4], GgufError> {
-        let Architecture { context, head_size, rope_base, rope_factor, .. } = *self.model;
-        let graph = &mut self.graph;
-        graph.integers("second", INT64, &[1], &[1]);
-        graph.integers("second_axis", INT64, &[], &[1]);
-        graph.integers("one", INT32, &[], &[1]);
-        let to_int32 = [("to", Int(INT32.cast_signed()))];
-        let sums = graph.node("ReduceSum", &["attention_mask", "second"], &[("keepdims", Int(0))]);
-        let sums = graph.node("Cast", &[&sums], &to_int32);
-        let last = graph.node("Sub", &[&sums, "one"], &[]);
-        let shape = graph.node("Shape", &["attention_mask"], &[]);
-        let longest = graph.node("Gather", &[&shape, "second_axis"], &[("axis", Int(0))]);
-        let longest = graph.node("Cast", &[&longest], &to_int32);
-
-        let pairs = head_size / 2;
-        let has_factors = self.header.tensors.contains_key(ROPE_FACTORS);
-        let factors = has_factors.then(|| self.shaped(ROPE_FACTORS, pairs, 1)).transpose()?;
-        let [cosines, sines] = ["cosines", "sines"].map(|name| self.constant(name, FLOAT, &[context, pairs]));
-        let frequencies = RotaryFrequencies { pairs, base: rope_base, scaling: rope_factor, factors };
-        self.pieces.push(Piece::RotaryTables { positions: context, frequencies, cosines, sines });
-        Ok([last, longest, "cosines".to_owned(), "sines".to_owned()])
+    fn scaled(&mut self, x: String, factor: Option<f64>) -> String {
+        let Some(factor) = factor else { return x };
+        let factor = self.graph.scalar(factor as f32);
+        self.graph.node("Mul", &[&x, &factor], &[])
     }
 
     /// The embedding, which is the head as well in a model that has none of its own.
@@ -266,18 +232,6 @@ impl Planner<'_> {
         self.floats(&name, &[width], vec![tensor]);
         let attributes = [("axis", Int(-1)), ("epsilon", Float(self.model.epsilon))];
         Ok(self.graph.node("SimplifiedLayerNormalization", &[x, &name], &attributes))
-    }
-
-    /// A norm of each head alone.
-    fn head_norm(&mut self, x: &str, name: &str, heads: u64) -> Result<String, GgufError> {
-        let head_size = self.model.head_size;
-        let (apart, together) = (format!("{name}.apart"), format!("{name}.together"));
-        let [heads, size] = [heads, head_size].map(u64::cast_signed);
-        self.graph.integers(&apart, INT64, &[4], &[0, 0, heads, size]);
-        self.graph.integers(&together, INT64, &[3], &[0, 0, heads * size]);
-        let x = self.graph.node("Reshape", &[x, &apart], &[]);
-        let x = self.norm(&x, name, head_size)?;
-        Ok(self.graph.node("Reshape", &[&x, &together], &[]))
     }
 
     fn tensor(&self, name: &str) -> Result<Tensor, GgufError> {

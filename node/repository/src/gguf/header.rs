@@ -200,6 +200,24 @@ impl Metadata {
     }
 }
 
+#[cfg(test)]
+impl Metadata {
+    /// Sets an entry to a value that is written as JSON.
+    pub(super) fn set(&mut self, key: &str, value: &serde_json::Value) {
+        use serde_json::Value as Json;
+        let value = match value {
+            Json::Bool(flag) => Value::Bool(*flag),
+            Json::String(text) => Value::Text(text.clone()),
+            Json::Array(items) if items.iter().all(Json::is_string) => {
+                Value::Texts(items.iter().filter_map(Json::as_str).map(str::to_owned).collect())
+            }
+            Json::Array(items) => Value::Numbers(items.iter().filter_map(Json::as_f64).collect()),
+            number => number.as_u64().map_or(Value::Float(number.as_f64().unwrap()), Value::Unsigned),
+        };
+        self.0.insert(key.to_owned(), value);
+    }
+}
+
 fn unexpected(key: &str) -> GgufError {
     GgufError::Damaged(format!("its entry {key:?} is of an unexpected kind"))
 }

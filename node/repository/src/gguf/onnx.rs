@@ -89,6 +89,14 @@ impl OnnxGraph {
         self.constant(name, element, dims, &message(9, &bytes.collect::<Vec<_>>()));
     }
 
+    /// Adds a floating-point scalar, and returns its name.
+    pub(super) fn scalar(&mut self, value: f32) -> String {
+        self.nodes += 1;
+        let name = format!("scalar.{}", self.nodes);
+        self.constant(&name, FLOAT, &[], &message(9, &value.to_le_bytes()));
+        name
+    }
+
     /// Adds a constant whose bytes lie in the file beside the model, and gives how many they are.
     pub(super) fn external(
         &mut self,

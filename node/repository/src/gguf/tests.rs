@@ -3,10 +3,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{blocks::BlockFormat, *};
-use crate::{foreign::is_gguf, language_model::folder_of};
+use crate::{
+    foreign::is_gguf,
+    language_model::{files_hash, folder_of},
+};
 
 /// A model of the Llama family that says the alphabet, with weights in `Q8_0`.
 const SPELL: &[u8] = include_bytes!("../../../../models/test/spell/spell.gguf");
@@ -44,6 +48,26 @@ fn refused(bytes: &[u8]) -> String {
     refusal(bytes).expect("the file is refused")
 }
 
+/// The header of [`SPELL`] with other entries.
+fn with_entries(entries: &Value) -> Header {
+    let mut header = Header::parse(SPELL, SPELL.len() as u64).unwrap();
+    for (key, value) in entries.as_object().unwrap() {
+        header.metadata.set(key, value);
+    }
+    header
+}
+
+/// A model of a family with so many layers, whose entries are given without the family.
+fn architecture(family: &str, layers: u64, entries: &Value) -> Architecture {
+    let mut header = with_entries(&json!({"general.architecture": family}));
+    let usual = json!({"block_count": layers, "context_length": 4096, "embedding_length": 128,
+        "attention.head_count": 2, "attention.layer_norm_rms_epsilon": 1e-5});
+    for (key, value) in [&usual, entries].into_iter().flat_map(|entries| entries.as_object().unwrap()) {
+        header.metadata.set(&format!("{family}.{key}"), value);
+    }
+    Architecture::of(&header).unwrap()
+}
+
 #[test]
 fn a_file_says_what_it_holds_before_it_is_loaded() {
     let home = Home::new();
@@ -60,11 +84,7 @@ fn a_file_says_what_it_holds_before_it_is_loaded() {
 #[test]
 fn what_is_not_served_is_refused_by_name() {
     for (from, to, reason) in [
-        (
-            "llama",
-            "bloom",
-            "files of the family bloom are not supported; a folder of ONNX is: docs/guides/language-models.md",
-        ),
+        ("llama", "bloom", "family bloom are not supported: run it in llama.cpp or Ollama"),
         ("gpt-2", "gpt-9", "pre-tokenizer \"gpt-9\""),
         ("gpt2", "bert", "of the kind \"bert\""),
         ("blk.0.ffn_up.weight", "blk.0.ffn_up.height", "no tensor blk.0.ffn_up.weight"),
@@ -73,6 +93,81 @@ fn what_is_not_served_is_refused_by_name() {
         let told = refused(&changed(from, to));
         assert!(told.contains(reason), "{told}");
     }
+}
+
+#[test]
+fn an_entry_that_is_not_applied_is_rejected_by_name() {
+    for (key, value, reason) in [
+        ("llama.pooling_type", json!(3), "embedding or reranking model"),
+        ("llama.attention.causal", json!(false), "embedding or reranking model"),
+        ("llama.embedding_length_out", json!(16), "upstreams.md"),
+        ("llama.attention.sliding_window", json!(512), "upstreams.md"),
+        ("llama.attention.head_count_kv", json!([1, 0]), "not the same for all layers"),
+        ("llama.residual_scale", json!(0.22), "upstreams.md"),
+        ("llama.rope.dimension_count", json!(16), "upstreams.md"),
+        ("llama.rope.scaling.type", json!("dynamic"), "upstreams.md"),
+        ("llama.rope.scaling.factor", json!(-2.0), "upstreams.md"),
+        ("tokenizer.ggml.add_eos_token", json!(true), "gguf-set-metadata"),
+        ("tokenizer.ggml.suppress_tokens", json!([7]), "upstreams.md"),
+        ("general.sampling.mirostat", json!(2), "sampler"),
+    ] {
+        let error = check_header(&with_entries(&json!({key: value}))).unwrap_err().to_string();
+        assert!(error.contains(key) && error.contains(reason), "{error}");
+    }
+    let neutral = json!({"llama.pooling_type": 0, "llama.attention.head_count_kv": [1, 1],
+        "tokenizer.ggml.add_eos_token": false});
+    check_header(&with_entries(&neutral)).unwrap();
+}
+
+#[test]
+fn layers_have_the_windows_and_rotary_embeddings_of_their_family() {
+    let windows = |entries: Value| -> Vec<u64> {
+        let layers = architecture("gemma3", 7, &entries).layers;
+        layers.iter().map(|layer| layer.window.unwrap_or_default()).collect()
+    };
+    assert_eq!(windows(json!({"attention.sliding_window": 8})), [8, 8, 8, 8, 8, 0, 8]);
+    assert_eq!(windows(json!({"attention.sliding_window": 0})), [0; 7]);
+    let flags =
+        json!({"attention.sliding_window": 8, "attention.sliding_window_pattern": [0, 1, 1, 0, 0, 1, 0]});
+    assert_eq!(windows(flags), [0, 8, 8, 0, 0, 8, 0]);
+
+    let layers = architecture("smollm3", 5, &json!({})).layers;
+    assert_eq!(
+        layers.iter().map(|layer| layer.rope.is_some()).collect::<Vec<_>>(),
+        [true, true, true, false, true]
+    );
+}
+
+#[test]
+fn only_a_file_whose_graph_was_corrected_is_marked() {
+    let is_corrected = |entries: Value| architecture("llama", 1, &entries).is_corrected();
+    assert!(is_corrected(json!({"rope.scaling.factor": 4.0})));
+    assert!(is_corrected(json!({"rope.scaling.attn_factor": 1.2})));
+    assert!(!is_corrected(json!({"rope.scaling.factor": 4.0, "rope.scaling.type": "linear"})));
+    assert!(!is_corrected(json!({"rope.scale_linear": 4.0})));
+}
+
+#[test]
+fn end_tokens_are_found_by_their_text() {
+    let header = with_entries(&json!({
+        "tokenizer.ggml.tokens": ["a", "<eos>", "<end_of_turn>", "<|file_sep|>", "<PAD>", "b"],
+        "tokenizer.ggml.token_type": [1, 3, 1, 3, 3, 3],
+        "tokenizer.ggml.eos_token_id": 2,
+        "tokenizer.ggml.fim_pad_token_id": 5,
+    }));
+    let files = tokenizer::files(&header.metadata, 6).unwrap();
+    assert_eq!((files.end_tokens, files.other_end_tokens), (vec![2], vec![1, 5, 3]));
+    assert_eq!(files.tokenizer["added_tokens"][1]["content"], "<end_of_turn>");
+}
+
+/// Nodes of different releases continue each other's generations only while this hash is the same.
+#[test]
+fn the_hash_of_a_converted_file_is_that_of_earlier_releases() {
+    let converted = convert(&Home::new().put(SPELL), "", None).unwrap();
+    assert_eq!(
+        files_hash(converted.graph.parent().unwrap()),
+        "291d575b79ee99b9ae97f459ffc7f2f0b6a3597d29e15411173fa01b8efc9213"
+    );
 }
 
 #[test]
@@ -215,7 +310,7 @@ fn products_of_one_input_are_fused_unless_they_are_stored_differently() {
         model.windows(field.len()).filter(|bytes| *bytes == field).count() as u64
     };
     let fused = count(&header, "MatMulNBits");
-    assert_eq!(fused, 4 * architecture.layers + 1);
+    assert_eq!(fused, 4 * architecture.layers.len() as u64 + 1);
 
     header.tensors.get_mut("blk.0.attn_v.weight").unwrap().format = BlockFormat::Q4_0;
     header.tensors.get_mut("blk.0.ffn_up.weight").unwrap().format = BlockFormat::Q4_1;

@@ -3,33 +3,17 @@
 //! A file has a vocabulary, and the names of what is done with it. A way to cut texts into words is served when its tokens were
 //! compared with those of llama.cpp (`tests/real`); others are refused by name.
 
+mod special;
+mod words;
+
 use std::collections::{BTreeMap, HashMap};
 
 use serde_json::{Value, json};
 
 use super::{GgufError, header::Metadata};
 
-/// What words are, for the vocabularies that came with Llama 3 and with Qwen 2. They differ in how many digits go together.
-const WORDS: &str = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|DIGITS| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+";
-
-/// Tokens that end an answer wherever they are in a vocabulary: files name one or two of them.
-const ENDS: [&str; 8] = [
-    "<|eot_id|>",
-    "<|eom_id|>",
-    "<|im_end|>",
-    "<|end|>",
-    "<|endoftext|>",
-    "<|end_of_text|>",
-    "<end_of_turn>",
-    "<EOT>",
-];
-
 /// Most ways in which two tokens are joined to one. The vocabulary of Gemma, with 262,000 tokens, has some 600,000.
 const MERGES_MAX: usize = 1 << 21;
-
-/// What kind a token is, by its number in the file.
-const CONTROL: f64 = 3.0;
-const USER_DEFINED: f64 = 4.0;
 
 /// What stands for a space in vocabularies of SentencePiece.
 const SPACE: char = '▁';
@@ -42,6 +26,8 @@ pub(super) struct TokenizerFiles {
     /// `tokenizer_config.json`
     pub(super) config: Value,
     pub(super) end_tokens: Vec<usize>,
+    /// `end_tokens.json`
+    pub(super) other_end_tokens: Vec<usize>,
 }
 
 /// # Errors
@@ -65,23 +51,24 @@ pub(super) fn files(metadata: &Metadata, vocabulary: u64) -> Result<TokenizerFil
             )));
         }
     };
-    let mut end_tokens: Vec<usize> = ["eos", "eot", "eom"]
-        .into_iter()
-        .filter_map(|name| file.special(name).transpose())
-        .collect::<Result<_, _>>()?;
-    let ends = tokens.iter().enumerate().filter(|(_, token)| ENDS.contains(&token.as_str()));
-    end_tokens.extend(ends.map(|(id, _)| id));
-    end_tokens.sort_unstable();
-    end_tokens.dedup();
+    file.check_special()?;
     let text = |name| Ok::<_, GgufError>(file.special(name)?.map(|id| tokens[id].as_str()));
-    let mut template = metadata.text("tokenizer.chat_template")?.map(str::to_owned);
+    let first_mark = file.first_mark(&pipeline)?;
     // llama.cpp puts the mark before a conversation, whether its template has it or not.
-    if let (Some(template), Some(mark)) = (&mut template, file.first_mark(&pipeline)?)
-        && !template.contains("bos_token")
-        && !template.contains(&tokens[mark])
-    {
-        template.insert_str(0, "{{ bos_token }}");
-    }
+    let with_mark = |template: &str| match first_mark {
+        Some(mark) if !template.contains("bos_token") && !template.contains(&tokens[mark]) => {
+            format!("{{{{ bos_token }}}}{template}")
+        }
+        _ => template.to_owned(),
+    };
+    let default = metadata.text("tokenizer.chat_template")?.map(with_mark);
+    let template = match metadata.text("tokenizer.chat_template.tool_use")?.map(with_mark) {
+        Some(tool_use) => json!([
+            {"name": "default", "template": default.as_ref().unwrap_or(&tool_use)},
+            {"name": "tool_use", "template": tool_use},
+        ]),
+        None => json!(default),
+    };
     let config = json!({
         "bos_token": text("bos")?,
         "eos_token": text("eos")?,
@@ -89,7 +76,12 @@ pub(super) fn files(metadata: &Metadata, vocabulary: u64) -> Result<TokenizerFil
         "unk_token": text("unknown")?,
         "chat_template": template,
     });
-    Ok(TokenizerFiles { tokenizer: file.tokenizer(&pipeline)?, config, end_tokens })
+    Ok(TokenizerFiles {
+        tokenizer: file.tokenizer(&pipeline)?,
+        config,
+        end_tokens: file.turn_ends()?,
+        other_end_tokens: file.other_ends()?,
+    })
 }
 
 /// How texts become tokens, and tokens texts.
@@ -115,34 +107,20 @@ impl File<'_> {
     /// Words, whose bytes are joined in the order of the file's list.
     fn of_bytes(&self) -> Result<Pipeline, GgufError> {
         let name = self.metadata.word("tokenizer.ggml.pre")?.unwrap_or("default");
-        let bytes = |is_cut: bool| json!({"type": "ByteLevel", "add_prefix_space": false, "trim_offsets": true, "use_regex": is_cut});
-        let words = |digits: &str| {
-            let pattern = json!({"Regex": WORDS.replace("DIGITS", digits)});
-            json!({"type": "Split", "pattern": pattern, "behavior": "Isolated", "invert": false})
-        };
-        let digits = json!({"type": "Digits", "individual_digits": true});
-        let steps = match name {
-            "llama-bpe" | "llama3" | "llama-v3" => vec![words(r"\p{N}{1,3}"), bytes(false)],
-            "qwen2" | "deepseek-r1-qwen" => vec![words(r"\p{N}"), bytes(false)],
-            "smollm" => vec![digits, bytes(true)],
-            "gpt-2" => vec![bytes(true)],
-            other => {
-                return Err(GgufError::Unsupported(format!("its pre-tokenizer {other:?} is not supported")));
-            }
-        };
+        let pre_tokenizer = words::pre_tokenizer(name)?;
         let merges = self.metadata.texts("tokenizer.ggml.merges")?.iter().map(|merge| {
             let parts = merge.split_once(' ').ok_or_else(|| damaged("one of its merges"))?;
             Ok((parts.0.to_owned(), parts.1.to_owned()))
         });
-        let is_llama = name.starts_with("llama");
+        let is_like_llama = name.starts_with("llama") || name == "tekken";
         Ok(Pipeline {
             normalizer: Value::Null,
-            pre_tokenizer: json!({"type": "Sequence", "pretokenizers": steps}),
-            decoder: bytes(true),
+            pre_tokenizer,
+            decoder: words::byte_level(true),
             merges: merges.collect::<Result<_, GgufError>>()?,
-            ignores_merges: is_llama,
+            ignores_merges: is_like_llama,
             has_byte_fallback: false,
-            adds_bos: is_llama,
+            adds_bos: is_like_llama,
         })
     }
 
@@ -193,14 +171,6 @@ impl File<'_> {
     }
 
     fn tokenizer(&self, pipeline: &Pipeline) -> Result<Value, GgufError> {
-        let marks = self.tokens.iter().enumerate().filter_map(|(id, token)| {
-            let kind = *self.kinds.get(id)?;
-            let is_mark = !token.is_empty() && (kind == CONTROL || kind == USER_DEFINED);
-            is_mark.then(|| {
-                json!({"id": id, "content": token, "single_word": false, "lstrip": false, "rstrip": false,
-                    "normalized": false, "special": kind == CONTROL})
-            })
-        });
         let post_processor = self.first_mark(pipeline)?.map(|id| {
             let token = &self.tokens[id];
             let mark = json!({"SpecialToken": {"id": token, "type_id": 0}});
@@ -215,7 +185,7 @@ impl File<'_> {
             "version": "1.0",
             "truncation": null,
             "padding": null,
-            "added_tokens": marks.collect::<Vec<_>>(),
+            "added_tokens": self.added_tokens()?,
             "normalizer": pipeline.normalizer,
             "pre_tokenizer": pipeline.pre_tokenizer,
             "post_processor": post_processor,
@@ -239,14 +209,6 @@ impl File<'_> {
     fn first_mark(&self, pipeline: &Pipeline) -> Result<Option<usize>, GgufError> {
         let begins = self.metadata.flag("tokenizer.ggml.add_bos_token")?.unwrap_or(pipeline.adds_bos);
         Ok(self.special("bos")?.filter(|_| begins))
-    }
-
-    /// The token that the file names for a purpose.
-    fn special(&self, name: &str) -> Result<Option<usize>, GgufError> {
-        let key = format!("tokenizer.ggml.{name}_token_id");
-        // Some files say "none" by the largest number there is.
-        let id = self.metadata.number(&key)?.and_then(|id| usize::try_from(id).ok());
-        Ok(id.filter(|id| *id < self.tokens.len()))
     }
 }
 

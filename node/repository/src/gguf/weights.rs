@@ -14,7 +14,7 @@ use std::{fs::File, io, os::unix::fs::FileExt as _};
 
 use super::{
     blocks::{BlockFormat, Group},
-    graph::{BLOCK, Piece, RotaryFrequencies},
+    graph::{BLOCK, Piece},
     header::Tensor,
 };
 
@@ -53,14 +53,21 @@ pub(super) fn write(piece: &Piece, from: &File, to: &File) -> io::Result<()> {
                 Ok(())
             })
         }
-        Piece::RotaryTables { positions, frequencies, cosines, sines } => {
-            let steps = frequencies.steps(from)?;
+        Piece::RotaryTables { positions, rope, factors, cosines, sines } => {
+            let mut divisors = Vec::new();
+            if let Some(tensor) = factors {
+                read(tensor, from, |bytes| {
+                    tensor.format.read(bytes, &mut divisors);
+                    Ok(())
+                })?;
+            }
+            let (steps, magnitude) = (rope.frequencies(&divisors), rope.magnitude());
             let (mut cosines, mut sines) = (*cosines, *sines);
             for first in (0..*positions).step_by(POSITIONS) {
                 let rows = first..(first + POSITIONS as u64).min(*positions);
                 let table = |function: fn(f64) -> f64| -> Vec<f32> {
                     let angles = rows.clone().flat_map(|row| steps.iter().map(move |step| row as f64 * step));
-                    angles.map(|angle| function(angle) as f32).collect()
+                    angles.map(|angle| (magnitude * function(angle)) as f32).collect()
                 };
                 cosines = write_floats(to, &table(f64::cos), cosines)?;
                 sines = write_floats(to, &table(f64::sin), sines)?;
@@ -91,25 +98,6 @@ fn write_floats(to: &File, values: &[f32], at: u64) -> io::Result<u64> {
     let bytes: Vec<u8> = values.iter().flat_map(|value| value.to_le_bytes()).collect();
     to.write_all_at(&bytes, at)?;
     Ok(at + bytes.len() as u64)
-}
-
-impl RotaryFrequencies {
-    /// By what angle each pair is turned from one position to the next.
-    fn steps(&self, from: &File) -> io::Result<Vec<f64>> {
-        let mut factors = Vec::new();
-        if let Some(tensor) = &self.factors {
-            read(tensor, from, |bytes| {
-                tensor.format.read(bytes, &mut factors);
-                Ok(())
-            })?;
-        }
-        let factor = |pair: u64| factors.get(pair as usize).map_or(1.0, |factor| f64::from(*factor));
-        let step = |pair: u64| {
-            let power = pair as f64 / self.pairs as f64;
-            self.base.powf(-power) / self.scaling / factor(pair)
-        };
-        Ok((0..self.pairs).map(step).collect())
-    }
 }
 
 /// Whole numbers in blocks of [`BLOCK`], as `MatMulNBits` has them.
