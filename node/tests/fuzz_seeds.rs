@@ -49,3 +49,8 @@ fn seeds_are_models_but_for_those_that_say_what_is_wrong_with_them() {
         assert_eq!(gguf(&bytes), !name.starts_with("refused-"), "{name}");
     }
 }
+
+#[test]
+fn every_seed_and_its_neighbours_pass_the_tool_calls_target() {
+    stable::try_all("tool_calls", NEIGHBOURS / 10, node::tool_calls);
+}

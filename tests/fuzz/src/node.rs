@@ -20,3 +20,9 @@ pub fn table(bytes: &[u8]) {
 pub fn bmp(bytes: &[u8]) {
     lineside_node::fuzzing::bmp(bytes);
 }
+
+/// What a language model writes, as the parsers of reasoning and of tool calls read it.
+pub fn tool_calls(bytes: &[u8]) {
+    lineside_node::fuzzing::reasoning(&bytes[..bytes.len().min(32)]);
+    lineside_node::fuzzing::tool_calls(bytes);
+}

@@ -1,8 +1,12 @@
 //! The grammar of an answer, in the language of `llguidance`. Pure.
 
+mod parameters;
+#[cfg(test)]
+mod tests;
+
 use serde_json::{Value, json, value::RawValue};
 
-use crate::tools::{OfferedTool, ToolSyntax};
+use crate::tools::{OfferedTool, ToolSyntax, xml};
 
 /// Longest schema, in bytes, whose parts the library merges: it copies them for that, or compares each with each. Without that
 /// one of this length takes 7 MiB and a quarter of a second at most, which grow with its square.
@@ -37,6 +41,8 @@ pub enum ResponseFormat {
     Json,
     /// JSON that meets this schema.
     Schema(Box<RawValue>),
+    /// One of these texts.
+    Choice(Vec<String>),
 }
 
 /// The calls that an answer may consist of.
@@ -48,6 +54,8 @@ pub(crate) struct Calls<'a> {
     pub(crate) tools: &'a [&'a OfferedTool],
     /// Whether one call is all.
     pub(crate) is_one: bool,
+    /// Whether free text may precede the calls or replace them. Only strict tools are then held to their schemas.
+    pub(crate) is_optional: bool,
 }
 
 /// A grammar, and what is known of it before it is compiled.
@@ -67,6 +75,10 @@ pub(crate) fn grammar(format: &ResponseFormat, calls: Option<Calls<'_>>) -> Resu
         ResponseFormat::Text => None,
         ResponseFormat::Json => Some(schema(json!({"type": "object"}))?),
         ResponseFormat::Schema(json) => Some(schema(read(json)?)?),
+        ResponseFormat::Choice(texts) => {
+            let text = texts.iter().map(|text| json!(text).to_string()).collect::<Vec<_>>().join(" | ");
+            Some(Grammar { may_grow: MERGED_BYTES_MAX < text.len(), text })
+        }
     };
     let answer = answer.map(|Grammar { text, may_grow }| {
         ("answer", Grammar { text: format!("answer: {text}\n"), may_grow })
@@ -82,45 +94,107 @@ pub(crate) fn grammar(format: &ResponseFormat, calls: Option<Calls<'_>>) -> Resu
 impl Calls<'_> {
     /// Calls with the spaces that chat templates write: models were taught to write them so.
     fn rules(self) -> Result<Grammar, String> {
-        let begin = self.mark(self.syntax.begin());
-        let call = match self.syntax {
-            ToolSyntax::Hermes => {
-                let end = self.mark(self.syntax.end().unwrap_or_default());
-                format!("{begin} \"\\n\" tool \"\\n\" {end}")
+        let (begin, end) = (self.mark(self.syntax.begin()), self.mark(ToolSyntax::END));
+        let repeated = |call: &str, between: &str| {
+            if self.is_one { call.to_owned() } else { format!("{call} ({between} {call})*") }
+        };
+        let function = json!(xml::FUNCTION);
+        // `opened` is all that follows the first mark.
+        let opened = match self.syntax {
+            ToolSyntax::Hermes => repeated(&format!(r#""\n" tool "\n" {end}"#), &format!(r#""\n" {begin}"#)),
+            ToolSyntax::Xml => {
+                let between = format!(r#""\n" {begin} "\n" {function}"#);
+                format!(
+                    "\"\\n\" {function} named\nnamed: {}",
+                    repeated(&format!(r#"tool "\n" {end}"#), &between)
+                )
             }
-            ToolSyntax::Llama | ToolSyntax::Mistral => "tool".to_owned(),
-        };
-        let more = |between: &str| if self.is_one { String::new() } else { format!(" ({between} call)*") };
-        let calls = match self.syntax {
-            ToolSyntax::Hermes => format!("call{}", more(r#""\n""#)),
             // Its template says that there is one at a time.
-            ToolSyntax::Llama => "call".to_owned(),
-            ToolSyntax::Mistral => format!(r#"{begin} " "? "[" call{} "]""#, more(r#"", ""#)),
+            ToolSyntax::Llama => "tool".to_owned(),
+            ToolSyntax::Mistral => format!(r#"" "? "[" {} "]""#, repeated("tool", r#"", ""#)),
+            ToolSyntax::Ministral => repeated("tool", &begin),
         };
-        let numbers = (0..self.tools.len()).map(|number| format!("tool-{number}"));
-        let names: Vec<_> = numbers.collect();
-        let mut text = format!("calls: {calls}\ncall: {call}\ntool: {}\n", names.join(" | "));
-        let mut may_grow = false;
-        for (rule, tool) in names.iter().zip(self.tools) {
-            let parameters = match &tool.parameters {
-                Some(parameters) => read(parameters),
-                None => Ok(json!({"type": "object", "properties": {}, "additionalProperties": false})),
-            };
-            let parameters =
-                parameters.and_then(schema).map_err(|error| format!("the tool {}: {error}", tool.name))?;
-            let head = format!(r#"{{"name": {}, "{}": "#, json!(tool.name), self.syntax.arguments());
-            let head = json!(head);
-            text += &format!("{rule}: {head} {rule}-given \"}}\"\n{rule}-given: {}\n", parameters.text);
-            may_grow |= parameters.may_grow;
+        let names: Vec<_> = (0..self.tools.len()).map(|number| format!("tool-{number}")).collect();
+        let text = format!("calls: {}\nopened: {opened}\ntool: {}\n", self.opening(), names.join(" | "));
+        let mut grammar = Grammar { text, may_grow: false };
+        if self.syntax == ToolSyntax::Xml {
+            grammar.text += &parameters::raw_text();
         }
-        Ok(Grammar { text, may_grow })
+        for (rule, tool) in names.iter().zip(self.tools) {
+            self.add_tool(rule, tool, &mut grammar)
+                .map_err(|error| format!("the tool {}: {error}", tool.name))?;
+        }
+        Ok(grammar)
     }
 
-    fn mark(&self, text: &str) -> String {
-        match self.marks.iter().find(|(_, mark)| *mark == text) {
-            Some((token, _)) => format!("<[{token}]>"),
-            None => json!(text).to_string(),
+    /// How the answer begins. The lexer never backtracks, so free text and the mark that ends it are one terminal.
+    fn opening(self) -> String {
+        let mark = self.syntax.begin();
+        let begin = self.mark(mark);
+        match (self.syntax, self.is_optional) {
+            (ToolSyntax::Llama, false) => return "opened".to_owned(),
+            (ToolSyntax::Llama, true) => {
+                return format!(
+                    "TEXT? | {begin}? opened\nTEXT: /(?s:.+)/ & ~/\\s*(\\{{\\s*\"name\"|<\\|python_tag)(?s:.*)/"
+                );
+            }
+            (_, false) => return format!("{begin} opened"),
+            (_, true) => {}
         }
+        let openers: Vec<_> = self.syntax.openers().iter().map(|mark| json!(mark).to_string()).collect();
+        let mut rules =
+            if self.token(mark).is_some() { format!("TEXT? ({begin} opened)?") } else { "TEXT?".to_owned() };
+        rules += " | BEGIN opened";
+        if self.syntax == ToolSyntax::Xml {
+            rules += &format!(" | FUNCTION named\nFUNCTION: TEXT? {}", json!(xml::FUNCTION));
+        }
+        let text = format!("/(?s:.+)/ & ~(/(?s:.*)/ ({}) /(?s:.*)/)", openers.join(" | "));
+        format!("{rules}\nBEGIN: TEXT? {}\nTEXT: {text}", json!(mark))
+    }
+
+    /// Adds the rule for the name and the arguments of a tool.
+    fn add_tool(self, rule: &str, tool: &OfferedTool, grammar: &mut Grammar) -> Result<(), String> {
+        let parameters = match &tool.parameters {
+            Some(_) if self.is_optional && !tool.is_strict => json!({"type": "object"}),
+            Some(parameters) => read(parameters)?,
+            None => json!({"type": "object", "properties": {}, "additionalProperties": false}),
+        };
+        let name = json!(tool.name);
+        let in_object =
+            |member: &str| (json!(format!(r#"{{"name": {name}, "{member}": "#)).to_string(), json!("}"));
+        let (head, tail) = match self.syntax {
+            ToolSyntax::Hermes | ToolSyntax::Mistral => in_object("arguments"),
+            ToolSyntax::Llama => in_object("parameters"),
+            ToolSyntax::Ministral if self.token(ToolSyntax::ARGS).is_some() => {
+                (format!("{name} {}", self.mark(ToolSyntax::ARGS)), json!(""))
+            }
+            ToolSyntax::Ministral => (json!(tool.name.clone() + ToolSyntax::ARGS).to_string(), json!("")),
+            ToolSyntax::Xml => (json!(format!("{}>\n", tool.name)).to_string(), json!(xml::FUNCTION_END)),
+        };
+        let given = if self.syntax == ToolSyntax::Xml {
+            parameters::rules(rule, &parameters, grammar)?
+        } else {
+            grammar.add_schema(parameters)?
+        };
+        grammar.text += &format!("{rule}: {head} {rule}-given {tail}\n{rule}-given: {given}\n");
+        Ok(())
+    }
+
+    fn token(self, text: &str) -> Option<u32> {
+        self.marks.iter().find(|(_, mark)| *mark == text).map(|(token, _)| *token)
+    }
+
+    fn mark(self, text: &str) -> String {
+        self.token(text).map_or_else(|| json!(text).to_string(), |token| format!("<[{token}]>"))
+    }
+}
+
+impl Grammar {
+    /// Notes what a schema may cost, and returns the expression for it.
+    fn add_schema(&mut self, json: Value) -> Result<String, String> {
+        let Self { text, may_grow } = schema(json)?;
+        self.may_grow |= may_grow;
+        Ok(text)
     }
 }
 

@@ -1,47 +1,66 @@
 //! Calls and results of earlier messages, as chat templates expect them.
 
-use serde_json::{Map, Value, json, value::RawValue};
+use lineside_node_repository::digest::Sha256;
+use serde_json::{Value, json, value::RawValue};
 
+use super::ToolSyntax;
 use crate::request::ChatMessage;
 
-/// The calls of a message: arguments are objects, where OpenAI's clients send them as a text, and each call has an id, which
-/// Ollama's clients do not send.
+/// Length of the ids that Mistral's templates accept.
+const ID_CHARS: usize = 9;
+
+/// The calls of a message, or `None` for an empty list. Arguments are objects, where OpenAI's clients send them as a text,
+/// and each call has an id, which Ollama's clients do not send.
 ///
 /// # Errors
 /// They are no JSON.
-pub(crate) fn for_template(calls: &RawValue) -> Result<Value, String> {
+pub(crate) fn for_template(calls: &RawValue, syntax: Option<ToolSyntax>) -> Result<Option<Value>, String> {
     let mut calls: Value = serde_json::from_str(calls.get()).map_err(|error| error.to_string())?;
     for (at, call) in calls.as_array_mut().into_iter().flatten().enumerate() {
+        let id = id_for_template(&id_of(call, at), syntax);
         let Value::Object(call) = call else { continue };
-        if let Some(arguments) = call.get_mut("function").and_then(|function| function.get_mut("arguments"))
-            && let Some(object) = arguments.as_str().and_then(object)
-        {
-            *arguments = Value::Object(object);
+        if let Some(Value::Object(function)) = call.get_mut("function") {
+            let arguments = function.entry("arguments").or_insert(Value::Null);
+            // Clients send back a call without arguments in any of these ways.
+            if arguments.is_null() || matches!(arguments.as_str().map(str::trim), Some("" | "null")) {
+                *arguments = json!({});
+            } else if let Some(Ok(object)) = arguments.as_str().map(serde_json::from_str) {
+                *arguments = Value::Object(object);
+            }
         }
         call.entry("type").or_insert_with(|| json!("function"));
-        call.entry("id").or_insert_with(|| json!(id(at)));
+        call.insert("id".to_owned(), json!(id));
     }
-    Ok(calls)
+    Ok(Some(calls).filter(|calls| !calls.as_array().is_some_and(Vec::is_empty)))
+}
+
+/// The id of a call or of its result. Mistral's templates reject the ids of other servers and of frameworks, so those are
+/// hashed: every node must write the same prompt.
+pub(crate) fn id_for_template(id: &str, syntax: Option<ToolSyntax>) -> String {
+    let is_accepted = id.len() == ID_CHARS && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    if is_accepted || !matches!(syntax, Some(ToolSyntax::Mistral | ToolSyntax::Ministral)) {
+        return id.to_owned();
+    }
+    Sha256::of(id.as_bytes()).chars().take(ID_CHARS).collect()
 }
 
 /// Names the call that each result answers, where a client leaves that out: results come in the order of the calls.
 pub(crate) fn name_results(messages: &mut [ChatMessage]) {
-    let mut at = 0;
+    let (mut calls, mut at) = (Value::Null, 0);
     for message in messages {
         if message.role == "tool" {
-            message.tool_call_id.get_or_insert_with(|| id(at));
+            if message.tool_call_id.as_deref().is_none_or(str::is_empty) {
+                message.tool_call_id = Some(id_of(&calls[at], at));
+            }
             at += 1;
         } else {
-            at = 0;
+            let json = message.tool_calls.as_deref().and_then(|calls| serde_json::from_str(calls.get()).ok());
+            (calls, at) = (json.unwrap_or_default(), 0);
         }
     }
 }
 
-/// Nine digits, as the templates of Mistral want them.
-fn id(at: usize) -> String {
-    format!("{at:09}")
-}
-
-fn object(text: &str) -> Option<Map<String, Value>> {
-    serde_json::from_str(text).ok()
+/// The id of a call, or else its position in its message.
+fn id_of(call: &Value, at: usize) -> String {
+    call["id"].as_str().filter(|id| !id.is_empty()).map_or_else(|| format!("{at:0ID_CHARS$}"), str::to_owned)
 }

@@ -1,7 +1,7 @@
 //! The tools of a request, and which of them the model is to call.
 
 use serde::Deserialize;
-use serde_json::value::RawValue;
+use serde_json::{Value, value::RawValue};
 
 /// Whether a model calls tools.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +23,8 @@ pub(crate) struct OfferedTool {
     pub(crate) name: String,
     /// The schema of its arguments; `None` where it takes none.
     pub(crate) parameters: Option<Box<RawValue>>,
+    /// Whether its arguments must meet that schema even where the model is free not to call it.
+    pub(crate) is_strict: bool,
 }
 
 /// Reads a list of tools. One that has another form is for the template alone.
@@ -36,12 +38,14 @@ pub(crate) fn offered(tools: &RawValue) -> Vec<OfferedTool> {
     struct Function {
         name: String,
         parameters: Option<Box<RawValue>>,
+        #[serde(default)]
+        strict: Value,
     }
     let tools: Vec<&RawValue> = serde_json::from_str(tools.get()).unwrap_or_default();
     let tool = |tool: &RawValue| {
         let Tool { function } = serde_json::from_str(tool.get()).ok()?;
-        let Function { name, parameters } = serde_json::from_str(function.get()).ok()?;
-        Some(OfferedTool { name, parameters })
+        let Function { name, parameters, strict } = serde_json::from_str(function.get()).ok()?;
+        Some(OfferedTool { name, parameters, is_strict: strict == true })
     };
     tools.into_iter().filter_map(tool).collect()
 }
