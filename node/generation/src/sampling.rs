@@ -1,12 +1,20 @@
 //! Chooses the next token.
 //!
 //! ```text
-//!   logits ─> repetition penalty ─> mask ─> temperature ─> top-k ─> top-p ─> min-p ─> draw       (temperature 0: the largest)
+//!   logits ─> bias ─> penalties ─> mask ─> temperature ─> top-k ─> top-p ─> min-p ─> draw       (temperature 0: the largest)
+//!      └─> logprobs
 //! ```
 //!
 //! Pure state: the same seed and logits always give the same tokens.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+mod penalties;
+
+use std::cmp::Reverse;
+
+use lineside_wire::Fault;
+
+pub(crate) use penalties::Penalties;
+use penalties::{Penalizer, all_banned};
 
 /// Sampling options with every default filled in.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -70,25 +78,22 @@ pub(crate) struct Sampler {
     random: Random,
     /// How many of the likeliest tokens are told beside each; `None` tells no probabilities.
     logprobs: Option<usize>,
-    /// Tokens that were there before, for the penalty.
-    seen: BTreeSet<u32>,
+    penalizer: Penalizer,
 }
 
 impl Sampler {
     /// For the answer to a prompt, of which `begun` are there already: the next token is the one that would have come.
     pub(crate) fn new(
         sampling: SamplerParams,
+        penalties: &Penalties,
         seed: u64,
         logprobs: Option<usize>,
         prompt: &[u32],
         begun: &[u32],
     ) -> Self {
         let random = Random::behind(seed, begun.len() as u64);
-        let mut sampler = Self { sampling, random, logprobs, seen: BTreeSet::new() };
-        if sampler.is_penalised() {
-            sampler.seen.extend(prompt.iter().chain(begun));
-        }
-        sampler
+        let penalizer = Penalizer::new(sampling.repetition_penalty, penalties, prompt, begun);
+        Self { sampling, random, logprobs, penalizer }
     }
 
     /// The next token. Changes the logits.
@@ -105,17 +110,10 @@ impl Sampler {
             let likeliest: Vec<_> = likeliest.map(|(token, logit)| (token, logit - sum)).collect();
             (logits.to_vec(), sum, likeliest)
         });
-        for token in &self.seen {
-            if let Some(logit) = logits.get_mut(*token as usize) {
-                let penalty = self.sampling.repetition_penalty;
-                *logit = if *logit > 0.0 { *logit / penalty } else { *logit * penalty };
-            }
-        }
+        self.penalizer.apply(logits);
         exclude(logits);
         let token = if self.sampling.temperature > 0.0 { self.draw(logits) } else { argmax(logits) };
-        if self.is_penalised() {
-            self.seen.insert(token);
-        }
+        self.penalizer.push(token);
         let logprobs = told.map(|(own, sum, likeliest)| {
             let chosen = own.get(token as usize).map(|logit| (token, logit - sum));
             chosen.into_iter().chain(likeliest).collect()
@@ -123,8 +121,15 @@ impl Sampler {
         SampledToken { token, logprobs: logprobs.unwrap_or_default() }
     }
 
-    fn is_penalised(&self) -> bool {
-        (self.sampling.repetition_penalty - 1.0).abs() > f32::EPSILON
+    /// Checks the logits that a choice has changed.
+    ///
+    /// # Errors
+    /// The bans and the mask together left no token, so the chosen one is arbitrary.
+    pub(crate) fn check_choice(&self, logits: &[f32]) -> Result<(), Fault> {
+        if self.penalizer.has_biases() && largest_logit(logits) == f32::NEG_INFINITY {
+            return Err(all_banned());
+        }
+        Ok(())
     }
 
     fn draw(&mut self, logits: &[f32]) -> u32 {
@@ -258,7 +263,13 @@ impl Random {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+
+    fn sampler(sampling: SamplerParams, seed: u64, logprobs: Option<usize>, prompt: &[u32]) -> Sampler {
+        Sampler::new(sampling, &Penalties::default(), seed, logprobs, prompt, &[])
+    }
 
     /// Probabilities 0.5, 0.3, 0.15 and 0.05, in another order.
     fn logits() -> Vec<f32> {
@@ -267,7 +278,7 @@ mod tests {
 
     /// How often each token comes in a thousand draws.
     fn drawn(sampling: SamplerParams) -> [usize; 4] {
-        let mut sampler = Sampler::new(sampling, 7, None, &[], &[]);
+        let mut sampler = sampler(sampling, 7, None, &[]);
         let mut counts = [0; 4];
         (0..1000).for_each(|_| counts[sampler.choose(&mut logits()).token as usize] += 1);
         counts
@@ -307,7 +318,7 @@ mod tests {
 
     #[test]
     fn top_p_looks_at_the_whole_vocabulary_where_it_must() {
-        let mut sampler = Sampler::new(SamplerParams { top_p: 0.9, ..WARM }, 1, None, &[], &[]);
+        let mut sampler = sampler(SamplerParams { top_p: 0.9, ..WARM }, 1, None, &[]);
         let tokens: BTreeSet<u32> = (0..5000).map(|_| sampler.choose(&mut [0.0; 1000]).token).collect();
         assert!(tokens.len() > 800 && tokens.iter().all(|token| *token < 901), "{}", tokens.len());
     }
@@ -335,8 +346,7 @@ mod tests {
     fn logits_that_are_no_numbers_give_a_token_all_the_same() {
         for odd in [f32::NAN, f32::INFINITY, f32::NEG_INFINITY] {
             for top_k in [0, 2] {
-                let mut sampler =
-                    Sampler::new(SamplerParams { top_k, top_p: 0.5, ..WARM }, 7, Some(2), &[], &[]);
+                let mut sampler = sampler(SamplerParams { top_k, top_p: 0.5, ..WARM }, 7, Some(2), &[]);
                 assert!(sampler.choose(&mut [odd; 9]).token < 9);
                 assert!(sampler.choose(&mut [1.0, odd, 2.0]).token < 3);
             }
@@ -346,7 +356,7 @@ mod tests {
     #[test]
     fn a_seed_gives_the_same_tokens_again_and_another_one_others() {
         let tokens = |seed| {
-            let mut sampler = Sampler::new(WARM, seed, None, &[], &[]);
+            let mut sampler = sampler(WARM, seed, None, &[]);
             (0..50).map(|_| sampler.choose(&mut logits()).token).collect::<Vec<_>>()
         };
         assert_eq!(tokens(1), tokens(1));
@@ -356,7 +366,7 @@ mod tests {
     #[test]
     fn tokens_that_were_there_become_less_likely() {
         let sampling = SamplerParams { repetition_penalty: 2.0, ..SamplerParams::default() };
-        let mut sampler = Sampler::new(sampling, 0, None, &[1], &[]);
+        let mut sampler = sampler(sampling, 0, None, &[1]);
         let mut next = || sampler.choose(&mut [0.9, 1.6, 0.5, -0.1]).token;
         assert_eq!([next(), next(), next()], [0, 1, 1]);
     }
@@ -369,7 +379,7 @@ mod tests {
             SamplerParams { top_k: 2, ..WARM },
             SamplerParams { top_p: 0.3, ..WARM },
         ] {
-            let mut sampler = Sampler::new(sampling, 7, None, &[], &[]);
+            let mut sampler = sampler(sampling, 7, None, &[]);
             let mut next =
                 || sampler.choose_of(&mut logits(), |logits| logits[..2].fill(f32::NEG_INFINITY)).token;
             assert!((0..1000).all(|_| next() > 1), "{sampling:?}");
@@ -379,24 +389,11 @@ mod tests {
     #[test]
     fn probabilities_are_the_models_own_whatever_is_drawn() {
         let sampling = SamplerParams { repetition_penalty: 9.0, ..SamplerParams::default() };
-        let mut sampler = Sampler::new(sampling, 0, Some(2), &[1], &[]);
+        let mut sampler = sampler(sampling, 0, Some(2), &[1]);
         let SampledToken { token, logprobs } = sampler.choose(&mut logits());
         let near = |(_, logprob): (u32, f32), probability: f32| (logprob.exp() - probability).abs() < 1e-5;
         assert_eq!(logprobs.iter().map(|(token, _)| *token).collect::<Vec<_>>(), [token, 1, 3]);
         assert!(near(logprobs[1], 0.5) && near(logprobs[2], 0.3), "{logprobs:?}");
         assert!(near(logprobs[0], [0.15, 0.5, 0.05, 0.3][token as usize]), "{logprobs:?}");
-    }
-
-    #[test]
-    fn who_goes_on_with_an_answer_draws_the_tokens_that_would_have_come() {
-        let sampling = SamplerParams { repetition_penalty: 1.3, ..WARM };
-        let draw = |begun: &[u32], count| {
-            let mut sampler = Sampler::new(sampling, 7, None, &[1], begun);
-            (0..count).map(|_| sampler.choose(&mut logits()).token).collect::<Vec<_>>()
-        };
-        let all = draw(&[], 50);
-        for at in [1, 2, 20] {
-            assert_eq!(draw(&all[..at], 50 - at), all[at..]);
-        }
     }
 }

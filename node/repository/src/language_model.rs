@@ -31,9 +31,13 @@ pub const TOKENIZER_BYTES_MAX: u64 = 64 << 20;
 const GENAI: &str = "genai_config.json";
 const CONFIG: &str = "config.json";
 const GENERATION: &str = "generation_config.json";
+/// Further tokens that end a generation, of a converted GGUF file. They change no token, so [`files_hash`] leaves them out.
+pub(crate) const END_TOKENS: &str = "end_tokens.json";
 pub const TOKENIZER: &str = "tokenizer.json";
 pub const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 pub const TEMPLATE: &str = "chat_template.jinja";
+/// The chat template for requests with tools.
+pub const TOOL_USE_TEMPLATE: &str = "additional_chat_templates/tool_use.jinja";
 
 /// Why a folder cannot generate text; the words are for the person who put it there.
 #[derive(Debug, thiserror::Error)]
@@ -74,6 +78,8 @@ pub struct ModelDescription {
     pub end_tokens: Vec<u32>,
     /// Defaults for the options that a request leaves out.
     pub sampling: Sampling,
+    /// The window of the default repetition penalty, in tokens; `None` and -1 are all.
+    pub repeat_last_n: Option<i64>,
 }
 
 /// What the graph's inputs and outputs are called; `%d` stands for the number of a layer.
@@ -143,7 +149,10 @@ pub fn describe(folder: &Path) -> Result<ModelDescription, FolderError> {
 /// The hash of the small files that decide what a text becomes.
 pub fn files_hash(folder: &Path) -> String {
     let mut hash = Sha256::default();
-    for name in [GENAI, CONFIG, GENERATION, TOKENIZER, TOKENIZER_CONFIG, TEMPLATE] {
+    // Only where it exists, so that nodes that do not know this file agree on the hash of all other folders.
+    let tool_use = Some(TOOL_USE_TEMPLATE).filter(|name| folder.join(name).is_file());
+    let names = [GENAI, CONFIG, GENERATION, TOKENIZER, TOKENIZER_CONFIG, TEMPLATE];
+    for name in names.into_iter().chain(tool_use) {
         // One that is not there, or too large to be read, decides nothing.
         let file = bytes(&folder.join(name), TOKENIZER_BYTES_MAX).unwrap_or_default();
         hash.update(&(file.len() as u64).to_le_bytes());
@@ -157,6 +166,8 @@ pub fn files_hash(folder: &Path) -> String {
 #[serde(default)]
 struct Search {
     do_sample: bool,
+    /// Written for GGUF files.
+    repeat_last_n: Option<i64>,
     #[serde(flatten)]
     options: Sampling,
 }

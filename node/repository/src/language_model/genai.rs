@@ -7,7 +7,7 @@ use std::{
 
 use serde::Deserialize;
 
-use super::{FolderError, GENAI, ModelDescription, Search, TensorNames, Tokens, json};
+use super::{END_TOKENS, FolderError, GENAI, ModelDescription, Search, TensorNames, Tokens, json, optional};
 
 #[derive(Deserialize)]
 struct GenAiConfig {
@@ -77,12 +77,15 @@ pub(super) fn describe(folder: &Path) -> Result<ModelDescription, FolderError> {
         present_key: outputs.present_key_names.unwrap_or(usual.present_key),
         present_value: outputs.present_value_names.unwrap_or(usual.present_value),
     };
+    let mut end_tokens = model.eos_token_id.into_vec();
+    end_tokens.extend(optional::<Vec<u32>>(&folder.join(END_TOKENS))?.unwrap_or_default());
     Ok(ModelDescription {
         graph: folder.join(file),
         names,
         head_size,
         context: model.context_length,
-        end_tokens: model.eos_token_id.into_vec(),
+        end_tokens,
         sampling: search.sampling(),
+        repeat_last_n: search.repeat_last_n,
     })
 }

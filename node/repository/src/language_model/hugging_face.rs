@@ -89,6 +89,7 @@ pub(super) fn describe(folder: &Path) -> Result<ModelDescription, FolderError> {
         context,
         end_tokens: end_tokens.into_vec(),
         sampling: generation.search.sampling(),
+        repeat_last_n: generation.search.repeat_last_n,
     })
 }
 
