@@ -30,6 +30,15 @@ pub struct SlotPermit {
     slots: u32,
 }
 
+impl SlotPermit {
+    /// Counts for this many slots from now on.
+    pub(crate) fn set(&mut self, slots: usize) {
+        let slots = u32::try_from(slots).unwrap_or_default();
+        self.count.send_modify(|count| *count = *count - self.slots + slots);
+        self.slots = slots;
+    }
+}
+
 impl Drop for SlotPermit {
     fn drop(&mut self) {
         self.count.send_modify(|count| *count -= self.slots);

@@ -2,18 +2,23 @@
 //!
 //! ```text
 //!   waiting ──seat──> prefill: its prompt, chunk by chunk ──> decode: a token in each step ──> free, prefix kept
+//!      ^────────────── paused: it outgrew its reservation, and there is no room ──┘
 //! ```
 //!
 //! Pure state. Slots that answer are always the first ones, so that one run has them all; slots change places to keep it so. A
 //! prompt is read in chunks between two steps: small ones while others answer, so that their texts do not stop. A slot that
 //! is free keeps its tokens until its place is needed: the next message of a conversation only reads what is new.
 //!
-//! Requests are admitted by their tokens, those of the prompt and the most that the answer may have: the cache is divided into
-//! as many slots as the longest text leaves room for, and a text that has begun never runs out of it.
+//! Requests are admitted by the tokens that they reserve, which [`growth`] decides: the cache is divided into as many slots as
+//! the largest reservation leaves room for.
+
+mod growth;
 
 use std::{cmp::Reverse, mem, time::Duration};
 
 use lineside_node_runtime::backend::{CachedPrefix, Capacity, DecodeInput, Layout, Resize};
+
+pub(crate) use growth::Growth;
 
 /// Longest pause that reading a prompt makes in the texts of others.
 const PAUSE_MAX: Duration = Duration::from_millis(150);
@@ -49,6 +54,7 @@ pub(crate) struct SlotRequest {
     pub(crate) id: u64,
     /// Not empty.
     pub(crate) prompt: Vec<u32>,
+    /// An upper bound, of which only a part is reserved at first.
     pub(crate) answer_max: usize,
     pub(crate) caller: u64,
     /// 1 is first, 255 is last; 0 is as 128.
@@ -57,7 +63,7 @@ pub(crate) struct SlotRequest {
 
 impl SlotRequest {
     /// Tokens that it may come to have.
-    pub(crate) fn tokens(&self) -> usize {
+    fn tokens(&self) -> usize {
         self.prompt.len() + self.answer_max
     }
 }
@@ -86,7 +92,7 @@ pub(crate) struct Swap {
 #[derive(Debug)]
 pub(crate) struct Schedule {
     limits: Limits,
-    waiting: Vec<SlotRequest>,
+    waiting: Vec<Waiting>,
     layout: Layout,
     /// As many as the layout has.
     slots: Vec<Slot>,
@@ -98,6 +104,16 @@ pub(crate) struct Schedule {
     seats: u64,
     /// Chunks so far.
     chunks: u64,
+}
+
+/// A request without a slot.
+#[derive(Debug)]
+struct Waiting {
+    wish: SlotRequest,
+    /// Tokens that its slot must have room for.
+    reserved: usize,
+    /// What it was before it paused.
+    paused: Option<Request>,
 }
 
 /// A place in the cache.
@@ -118,9 +134,12 @@ struct Request {
     id: u64,
     caller: u64,
     /// Tokens that it may come to have.
+    tokens_max: usize,
+    /// Tokens that every layout has room for while it runs.
     reserved: usize,
-    /// Tokens that were known from before.
+    /// Tokens that were known from an earlier request.
     known: usize,
+    was_paused: bool,
 }
 
 impl Slot {
@@ -155,7 +174,8 @@ impl Schedule {
         if self.waiting.len() >= self.limits.waiting {
             return Err(wish);
         }
-        self.waiting.push(wish);
+        let reserved = wish.first_reservation(self.limits.cache);
+        self.waiting.push(Waiting { wish, reserved, paused: None });
         Ok(())
     }
 
@@ -173,15 +193,18 @@ impl Schedule {
     #[must_use]
     pub(crate) fn make_room(&mut self) -> Option<Resize> {
         let next = &self.waiting[self.next_in_turn()?];
-        let needed = self.running().map(|request| request.reserved).fold(next.tokens(), usize::max);
+        let needed = self.running().map(|request| request.reserved).fold(next.reserved, usize::max);
         // What free slots keep is cut only where their length is in the way.
         let with_kept = self.slots.iter().map(|slot| slot.held).fold(needed, usize::max);
         let mut layouts = [with_kept, needed].into_iter().map(|longest| self.limits.cache.layout(longest));
         let layout = layouts.find(|layout| self.running().count() < layout.slots)?;
-        if layout == self.layout {
-            return None;
-        }
-        let continued = self.slot_for(&next.prompt).filter(|at| self.slots[*at].held > 0);
+        (layout != self.layout).then(|| self.resize(layout))
+    }
+
+    /// Changes to a layout that has room for all that run. Of the free slots, the next request's prefix is kept first.
+    fn resize(&mut self, layout: Layout) -> Resize {
+        let continued = self.next_in_turn().and_then(|next| self.slot_for(&self.waiting[next].wish.prompt));
+        let continued = continued.filter(|at| self.slots[*at].held > 0);
         let mut slots: Vec<(usize, Slot)> = mem::take(&mut self.slots).into_iter().enumerate().collect();
         slots.sort_by_key(|(at, slot)| Reverse((slot.request.is_some(), Some(*at) == continued, slot.taken)));
         slots.truncate(layout.slots);
@@ -192,7 +215,7 @@ impl Schedule {
         self.slots.extend(slots.into_iter().map(|(_, slot)| slot));
         self.slots.resize_with(layout.slots, Slot::default);
         self.layout = layout;
-        Some(Resize { layout, kept })
+        Resize { layout, kept }
     }
 
     /// The part of a prompt that is read now, if there is one to be read.
@@ -265,7 +288,7 @@ impl Schedule {
     /// Ends a request, wherever it is. Its slot is free for the next one.
     #[must_use]
     pub(crate) fn end(&mut self, id: u64) -> Option<Swap> {
-        self.waiting.retain(|wish| wish.id != id);
+        self.waiting.retain(|waiting| waiting.wish.id != id);
         let slot = self.find(id)?;
         self.slots[slot].request = None;
         if slot >= self.answering {
@@ -304,12 +327,14 @@ impl Schedule {
 
     /// The place of the waiting request whose turn it is.
     fn next_in_turn(&self) -> Option<usize> {
-        let turn = |(at, wish): &(usize, &SlotRequest)| {
+        // Paused requests resume in order, before any priority: their callers have a part of the response.
+        let paused = self.waiting.iter().position(|waiting| waiting.paused.is_some());
+        let turn = |(at, Waiting { wish, .. }): &(usize, &Waiting)| {
             let of_caller = self.running().filter(|request| request.caller == wish.caller).count();
             let rank = if wish.priority == 0 { USUAL_PRIORITY } else { wish.priority };
             (rank, of_caller, *at)
         };
-        self.waiting.iter().enumerate().min_by_key(turn).map(|(at, _)| at)
+        paused.or_else(|| self.waiting.iter().enumerate().min_by_key(turn).map(|(at, _)| at))
     }
 
     /// Gives the next request a slot, if there is one.
@@ -317,11 +342,18 @@ impl Schedule {
         let Some(at) = self.next_in_turn() else { return false };
         let next = &self.waiting[at];
         // Nobody passes one that waits for longer slots: it would wait for ever.
-        let fits = next.tokens() <= self.layout.slot_tokens;
-        let Some(slot) = self.slot_for(&next.prompt).filter(|_| fits) else { return false };
-        let wish = self.waiting.remove(at);
+        let fits = next.reserved <= self.layout.slot_tokens;
+        let Some(slot) = self.slot_for(&next.wish.prompt).filter(|_| fits) else { return false };
+        let Waiting { wish, reserved, paused } = self.waiting.remove(at);
         let known = self.slots[slot].common(&wish.prompt);
-        let request = Request { id: wish.id, caller: wish.caller, reserved: wish.tokens(), known };
+        let request = Request {
+            id: wish.id,
+            caller: wish.caller,
+            tokens_max: wish.tokens(),
+            reserved,
+            known: paused.map_or(known, |paused| paused.known),
+            was_paused: paused.is_some(),
+        };
         self.seats += 1;
         self.slots[slot] =
             Slot { tokens: wish.prompt, held: known, request: Some(request), taken: self.seats };

@@ -13,7 +13,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, TryRecvError};
 use lineside_node_runtime::backend::{Decoder, Logits, RunError, guarded};
 use lineside_wire::{Fault, FaultCode};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{Notify, mpsc, oneshot},
     time::Instant,
 };
 use tracing::{debug, error};
@@ -26,13 +26,17 @@ use crate::{
     request::{GeneratedToken, GenerationResult, LikelyToken, Logprobs, Usage},
     running::SlotPermit,
     sampling::{SampledToken, Sampler},
-    schedule::{Schedule, SlotRequest, Swap},
+    schedule::{Growth, Schedule, SlotRequest, Swap},
     tokens::TextTokenizer,
 };
 
 /// For how long an idle model keeps what it has read, so that a conversation can go on from there. Then the memory is
 /// given back.
 const KEPT_FOR: Duration = Duration::from_secs(60);
+
+/// How often the callers of paused generations hear that the model still works. The node does not know their timeout between
+/// two tokens, so this is below any practical one.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_millis(500);
 
 /// A request on its way to the thread.
 pub(super) struct Order {
@@ -51,8 +55,10 @@ pub(super) struct Answer {
     /// Has room for the whole answer.
     pub(super) tokens: mpsc::Sender<GeneratedToken>,
     pub(super) outcome: oneshot::Sender<Result<GenerationResult, Fault>>,
-    /// The slots that there is no room for beside it, in the node's load.
-    pub(super) _displaced: SlotPermit,
+    /// Notified while it is paused.
+    pub(super) keep_alive: Arc<Notify>,
+    /// The slots that there is no room for beside its reservation, in the node's load.
+    pub(super) displaced: SlotPermit,
 }
 
 pub(super) struct Worker {
@@ -75,10 +81,14 @@ enum Next {
 impl Worker {
     /// Works until nobody can send requests any more and those that came are answered.
     pub(super) fn run(mut self) {
+        let mut keep_alive_at = Instant::now();
         while self.take_orders() {
             self.drop_abandoned();
             self.prefill();
             self.step();
+            // Before new requests take the room.
+            self.grow();
+            keep_alive_at = self.keep_alive(keep_alive_at);
         }
         let Self { decoder, orders, .. } = self;
         drop(decoder);
@@ -195,25 +205,50 @@ impl Worker {
         }
     }
 
+    /// Makes room for the generations that have filled their reservation, or pauses them.
+    fn grow(&mut self) {
+        while let Some(Growth { id, displaced, resize, swap }) = self.schedule.grow() {
+            if let Some(resize) = resize {
+                self.decoder.resize(&resize);
+            }
+            self.swap(swap);
+            if let Some(answer) = self.answers.get_mut(&id) {
+                answer.displaced.set(displaced);
+            }
+        }
+    }
+
+    /// Notifies the callers of paused generations if that is due, and returns when it is due next. It is this thread that
+    /// does so: if the model hangs, their timeout passes.
+    fn keep_alive(&self, due: Instant) -> Instant {
+        let now = Instant::now();
+        if now < due || self.schedule.paused().next().is_none() {
+            return due;
+        }
+        let paused = self.schedule.paused().filter_map(|id| self.answers.get(&id));
+        paused.for_each(|answer| answer.keep_alive.notify_one());
+        now + KEEP_ALIVE_EVERY
+    }
+
     /// Chooses the next token of an answer, and sends it.
     fn next(&mut self, id: u64, logits: &mut [f32]) -> Next {
         let Some(answer) = self.answers.get_mut(&id) else { return Next::Over(Ok(FinishReason::Stop)) };
         let chosen = match &mut answer.constraint {
-            None => answer.sampler.choose(logits),
-            Some(constraint) => match constraint.choose(&mut answer.sampler, logits) {
-                Ok(chosen) => chosen,
-                Err(fault) => return Next::Over(Err(fault)),
-            },
+            None => Ok(answer.sampler.choose(logits)),
+            Some(constraint) => constraint.choose(&mut answer.sampler, logits),
         };
-        let SampledToken { token, logprobs } = chosen;
+        let SampledToken { token, logprobs } = match answer.sampler.check_choice(logits).and(chosen) {
+            Ok(chosen) => chosen,
+            Err(fault) => return Next::Over(Err(fault)),
+        };
         answer.usage.completion_tokens += 1;
         if self.end_tokens.contains(&token) {
             return Next::Over(Ok(FinishReason::Stop));
         }
-        let Piece { text, tool_calls, is_over } = answer.text.push(token, &self.tokenizer);
+        let Piece { text, reasoning, tool_calls, is_over } = answer.text.push(token, &self.tokenizer);
         let is_complete = answer.constraint.as_ref().is_some_and(Constraint::is_complete);
         let logprobs = told(&logprobs, &self.tokenizer);
-        match answer.tokens.try_send(GeneratedToken { token, text, logprobs, tool_calls }) {
+        match answer.tokens.try_send(GeneratedToken { token, text, reasoning, logprobs, tool_calls }) {
             Ok(()) if is_over || is_complete => Next::Over(Ok(FinishReason::Stop)),
             Ok(()) if answer.usage.completion_tokens == answer.tokens_max => {
                 Next::Over(Ok(FinishReason::Length))

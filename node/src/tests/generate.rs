@@ -222,6 +222,22 @@ async fn every_text_is_the_one_its_caller_would_get_alone() {
     }
 }
 
+#[tokio::test]
+async fn texts_that_outgrow_their_share_of_the_cache_are_those_of_a_run_alone() {
+    for attention in [Attention::GroupQuery, Attention::Plain] {
+        // Eight shares of 50 tokens, and no room for two whole texts.
+        let (alone, together) = (folder(attention), with_cache(attention, 400));
+        let answers: Vec<_> = (0..8).map(|seed| together.ask("The bearing", 250, seed)).collect();
+        let mut outgrown = 0;
+        for (seed, answer) in (0..).zip(answers) {
+            let expected = tokens(alone.ask("The bearing", 250, seed)).await;
+            outgrown += usize::from(expected.len() > 50);
+            assert_eq!(tokens(answer).await, expected, "{attention:?} {seed}");
+        }
+        assert!(outgrown > 2, "{outgrown}");
+    }
+}
+
 #[test]
 fn a_cache_that_is_too_small_for_the_context_says_what_it_holds() {
     let small = with_cache(Attention::GroupQuery, 200);

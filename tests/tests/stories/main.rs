@@ -37,6 +37,7 @@ mod sharing;
 mod signatures;
 mod starting;
 mod strangers;
+mod text_growth;
 mod text_memory;
 mod texts;
 mod trust;

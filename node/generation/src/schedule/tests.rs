@@ -1,3 +1,5 @@
+mod growth;
+
 use super::*;
 
 const LIMITS: Limits = with_slots(3);
@@ -140,13 +142,13 @@ fn a_conversation_is_not_given_up_for_a_common_greeting() {
 #[test]
 fn a_request_waits_for_a_slot_and_for_tokens() {
     let mut schedule = Schedule::new(SMALL);
-    schedule.offer(wish(1, &[1; 10], 50)).unwrap();
-    schedule.offer(wish(2, &[2; 10], 50)).unwrap();
+    schedule.offer(wish(1, &[1; 55], 5)).unwrap();
+    schedule.offer(wish(2, &[2; 55], 5)).unwrap();
     schedule.offer(wish(3, &[3; 10], 10)).unwrap();
     assert_eq!(schedule.offer(wish(4, &[4; 10], 10)).unwrap_err().id, 4);
-    assert_eq!((read(&mut schedule), read(&mut schedule)), (Some((1, 0, 10)), None));
+    assert_eq!((read(&mut schedule), read(&mut schedule)), (Some((1, 0, 55)), None));
     let _ = schedule.end(1);
-    assert_eq!((read(&mut schedule), read(&mut schedule)), (Some((2, 0, 10)), None));
+    assert_eq!((read(&mut schedule), read(&mut schedule)), (Some((2, 0, 55)), None));
     let _ = schedule.end(2);
     assert_eq!(read(&mut schedule), Some((3, 0, 10)));
     let _ = schedule.end(3);
@@ -160,10 +162,10 @@ fn a_long_text_waits_until_few_enough_run_and_nobody_passes_it() {
         schedule.offer(wish(id, &[id as u32; 5], 20)).unwrap();
         read(&mut schedule);
     }
-    schedule.offer(wish(4, &[4; 30], 20)).unwrap();
+    schedule.offer(wish(4, &[4; 30], 5)).unwrap();
     schedule.offer(wish(5, &[5; 5], 5)).unwrap();
     let _ = schedule.end(1);
-    assert_eq!(read(&mut schedule), None, "beside 50 tokens there is room for one more text");
+    assert_eq!(read(&mut schedule), None, "beside 35 tokens there is room for one more text");
     let _ = schedule.end(3);
     let kept = vec![CachedPrefix { slot: 0, tokens: 5 }, CachedPrefix { slot: 1, tokens: 5 }];
     assert_eq!(schedule.make_room(), Some(Resize { layout: Layout { slots: 2, slot_tokens: 50 }, kept }));
