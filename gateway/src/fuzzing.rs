@@ -11,8 +11,14 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use lineside_gateway_api::{openai::EmbeddingsRequest, predict::PredictRequest, rerank::RerankRequest};
-use lineside_gateway_core::{inference::TaskRoute, route::RerankApi, upstream_report::CheckParams};
+use lineside_gateway_api::{
+    openai::{CompletionRequest, EmbeddingsRequest, ResponsesRequest},
+    predict::PredictRequest,
+    rerank::RerankRequest,
+};
+use lineside_gateway_core::{
+    inference::TaskRoute, lenient::repair_surrogates, route::RerankApi, upstream_report::CheckParams,
+};
 use lineside_gateway_rpc::{
     jsonrpc::{Call, Document, Outcome},
     methods::{
@@ -25,6 +31,17 @@ use lineside_wire::{BATCH_ENTRIES_MAX, ChangeParams, Fault, FaultCode, ModelPara
 use serde_json::value::RawValue;
 
 pub use oip::{oip, parse_fp32};
+
+/// A body of `POST /v1/responses`.
+pub fn responses(bytes: &[u8]) {
+    drop(ResponsesRequest::parse(bytes));
+}
+
+/// A body of `POST /v1/chat/completions` or `/v1/completions`.
+pub fn completions(bytes: &[u8]) {
+    let body = repair_surrogates(Bytes::copy_from_slice(bytes));
+    drop((CompletionRequest::chat(&body), CompletionRequest::text(&body)));
+}
 
 /// A body or message of JSON-RPC, with methods that read their params and do nothing.
 ///

@@ -21,3 +21,13 @@ fn every_seed_and_its_neighbours_pass_the_jsonrpc_target() {
 fn every_seed_and_its_neighbours_pass_the_oip_target() {
     stable::try_all("oip", NEIGHBOURS, gateway::oip);
 }
+
+#[test]
+fn every_seed_and_its_neighbours_pass_the_responses_parser() {
+    stable::try_all("openai", NEIGHBOURS, gateway::responses);
+}
+
+#[test]
+fn every_seed_and_its_neighbours_pass_the_completions_parser() {
+    stable::try_all("openai", NEIGHBOURS, gateway::completions);
+}

@@ -5,6 +5,8 @@
 
 use std::{collections::BTreeMap, fs, net::TcpListener, process::Command};
 
+use lineside_gateway_api::{ollama, openai};
+use lineside_gateway_core::inference::{self, Field, Treatment};
 use serde_json::Value;
 
 use crate::{COLUMNS_MAX, pages, shell::Shell};
@@ -92,6 +94,39 @@ fn errors_are_current() {
     rows.sort();
     let head = "| Status | Code | Meaning | Fix |\n|---|---|---|---|\n";
     check_page("docs/reference/errors.md", head, &Blocks::from([("errors".to_owned(), rows)]));
+}
+
+#[test]
+fn generation_fields_are_current() {
+    let tables = [
+        ("shared", inference::SHARED_FIELDS),
+        ("messages", inference::MESSAGES_FIELDS),
+        ("prompt", inference::PROMPT_FIELDS),
+        ("chat", openai::CHAT_FIELDS),
+        ("completions", openai::COMPLETION_FIELDS),
+        ("responses", openai::RESPONSES_FIELDS),
+        ("ollama-chat", ollama::CHAT_FIELDS),
+        ("ollama-message", ollama::MESSAGE_FIELDS),
+        ("ollama-generate", ollama::GENERATE_FIELDS),
+        ("ollama-options", ollama::OPTION_FIELDS),
+    ];
+    let blocks = tables.map(|(name, fields)| (name.to_owned(), field_lists(fields)));
+    check_page("docs/reference/generation-fields.md", "", &Blocks::from(blocks));
+}
+
+/// Lists a table's fields by treatment, each rejected one with its first neutral value.
+fn field_lists(fields: &[Field]) -> Vec<String> {
+    let mut lists = BTreeMap::<&str, Vec<String>>::new();
+    for Field { name, treatment } in fields {
+        let (list, neutral) = match treatment {
+            Treatment::Honoured => ("Honoured", None),
+            Treatment::Ignored(_) => ("Ignored", None),
+            Treatment::Rejected { neutral, .. } => ("Rejected", neutral.first()),
+        };
+        let neutral = neutral.map(|json| format!(" (`{json}`)")).unwrap_or_default();
+        lists.entry(list).or_default().push(format!("`{name}`{neutral}"));
+    }
+    lists.iter().map(|(list, names)| wrapped(&format!("- {list}: {}", names.join(", ")))).collect()
 }
 
 #[test]

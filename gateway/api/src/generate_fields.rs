@@ -1,7 +1,5 @@
 //! Texts as Triton's generate extension has them: `text_input` in, `text_output` out.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use futures_util::stream;
 use http::StatusCode;
@@ -10,15 +8,16 @@ use lineside_gateway_core::{
     bounded::Object,
     encoding,
     errors::{Rejection, invalid},
-    inference::{Generation, GenerationOptions, GenerationRequest, Inference, LanguageModel, Prompt},
+    inference::{
+        FIELDS_MAX, Generation, GenerationOptions, GenerationRequest, Inference, LanguageModel,
+        PROMPT_FIELDS, Prompt,
+    },
+    lenient::repair_surrogates,
     response::{HttpResponse, event},
 };
 use lineside_wire::{Fault, ModelVersion};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-
-/// Most fields of a request, and of its parameters.
-const FIELDS_MAX: usize = 64;
 
 #[derive(Deserialize)]
 struct Request<'a> {
@@ -63,6 +62,7 @@ pub(crate) async fn answer(
     (body, room): (Bytes, Reservation),
     is_stream: bool,
 ) -> Result<HttpResponse, Rejection> {
+    let body = repair_surrogates(body);
     let wrong = |fault| encoding::or_encoding(&body, fault);
     let (id, request) =
         read(&body, |options, prompt| GenerationRequest::new(model, options, prompt)).map_err(wrong)?;
@@ -89,9 +89,12 @@ fn read<T>(
     let Request { text_input, id, parameters } = serde_json::from_slice(body).map_err(wrong)?;
     let mut fields: Object<'_, FIELDS_MAX> = serde_json::from_slice(body).map_err(wrong)?;
     fields.0.extend(parameters.unwrap_or_default().0);
-    let fields: BTreeMap<_, _> = fields.0.iter().filter(|(name, _)| *name != "parameters").collect();
-    let options = serde_json::to_vec(&fields).expect("it was JSON");
-    let options = GenerationOptions::parse(&options).map_err(wrong)?;
+    // Their names stay, so that a request with too many fields still has too many.
+    for name in ["text_input", "parameters"] {
+        fields.0.insert(name.to_owned(), RawValue::NULL);
+    }
+    let options = serde_json::to_vec(&fields.0).expect("it was JSON");
+    let options = GenerationOptions::read(&[PROMPT_FIELDS], &options, false)?;
     // A tensor of one element is a text, too.
     let only: Option<[&RawValue; 1]> = serde_json::from_str(text_input.get()).ok();
     let prompt = only.map_or(text_input, |[only]| only);
@@ -142,5 +145,7 @@ mod tests {
         assert_eq!(prompt, r#""a""#);
         assert!(params(r#"{"text_input": 7}"#).unwrap_err().message.contains("must be a string"));
         assert!(params(r#"{"prompt": "a"}"#).unwrap_err().message.contains("text_input"));
+        let rejected = params(r#"{"text_input": "a", "parameters": {"ignore_eos": true}}"#).unwrap_err();
+        assert!(rejected.message.starts_with("ignore_eos is not supported"), "{rejected}");
     }
 }

@@ -148,6 +148,8 @@ pub struct Rejection {
     pub allow: Option<String>,
     /// The limit that was met, for the body.
     pub limit: Option<&'static str>,
+    /// The request's field that holds the prompt, for OpenAI's `param`.
+    pub prompt_field: Option<&'static str>,
 }
 
 /// Why there is no answer. `error` is the Open Inference Protocol's, the rest is for programs.
@@ -195,6 +197,7 @@ impl Rejection {
             attempts: None,
             allow: None,
             limit: None,
+            prompt_field: None,
         }
     }
 
@@ -282,6 +285,7 @@ impl From<Fault> for Rejection {
             attempts: None,
             allow: None,
             limit: None,
+            prompt_field: None,
         }
     }
 }

@@ -7,12 +7,18 @@
 //! A protocol decodes its request, names the caller, and encodes what comes back. Everything between happens here, in one
 //! order: for tensors ([`Inference::infer`]), tasks ([`Inference::run_task`]) and generations ([`Inference::generate`]).
 
+mod aliases;
 mod conversation;
+mod document;
+mod fields;
 mod generation;
 mod options;
+mod outdated;
 mod routed;
 mod routed_text;
+mod shared_fields;
 mod task;
+mod tokenize;
 
 use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
@@ -35,9 +41,13 @@ use crate::{
     shared::{GRACE, Permit, Shared, has_run, shorter, spread},
 };
 pub(crate) use conversation::Conversations;
+pub use fields::{FIELDS_MAX, Field, Treatment, check as check_fields};
 pub(crate) use generation::start_on_cluster;
-pub use generation::{FinishedGeneration, Generation, GenerationRequest, Generations, LanguageModel};
+pub use generation::{
+    FinishedGeneration, Generation, GenerationRequest, Generations, LanguageModel, split_tag,
+};
 pub use options::{GenerationOptions, Prompt, Stops};
+pub use shared_fields::{MESSAGES_FIELDS, PROMPT_FIELDS, SHARED_FIELDS};
 pub use task::{TaskBody, TaskInput, TaskModel, TaskResponse, TaskRoute};
 
 /// The parts of a request that its transport supplies: headers, metadata, or the head of a frame.

@@ -25,6 +25,7 @@ pub mod gateway;
 pub mod headers;
 pub mod health;
 pub mod inference;
+pub mod lenient;
 pub mod limit;
 pub mod metrics;
 pub mod models;

@@ -7,7 +7,7 @@ use futures_util::{Stream, StreamExt as _};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
-use lineside_wire::NodeId;
+use lineside_wire::{Dropped, NodeId};
 use serde::Serialize;
 
 use crate::{
@@ -19,6 +19,7 @@ use crate::{
 
 const NODE: HeaderName = HeaderName::from_static("x-lineside-node");
 const ATTEMPTS: HeaderName = HeaderName::from_static("x-lineside-attempts");
+const DROPPED: HeaderName = HeaderName::from_static("x-lineside-dropped");
 
 const JSON: &str = "application/json";
 
@@ -118,6 +119,18 @@ impl HttpResponse {
     /// The same, with headers that name who did the work.
     pub fn by(self, flight: Flight) -> Self {
         Self { node: flight.node, attempts: Some(flight.attempts), flight: Some(flight), ..self }
+    }
+
+    /// The same, with a header that names what a node left out of the prompt, if anything.
+    pub fn dropped(mut self, Dropped { tools, messages }: Dropped) -> Self {
+        let value = match (tools, messages) {
+            (false, 0) => return self,
+            (true, 0) => "tools".to_owned(),
+            (false, _) => format!("messages={messages}"),
+            (true, _) => format!("tools, messages={messages}"),
+        };
+        self.headers.extend(HeaderValue::try_from(value).ok().map(|value| (DROPPED, value)));
+        self
     }
 
     /// Returns the response, in the memory of the request's `headers`. hyper reads the next request into the same again.

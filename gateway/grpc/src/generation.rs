@@ -5,7 +5,9 @@ use bytes::Bytes;
 use lineside_gateway_core::{
     auth::Caller,
     errors::invalid,
-    inference::{Generation, GenerationOptions, GenerationRequest, Inference, InferenceError, Prompt},
+    inference::{
+        Generation, GenerationOptions, GenerationRequest, Inference, InferenceError, PROMPT_FIELDS, Prompt,
+    },
     shared::shorter,
 };
 use lineside_wire::{Datatype, Fault, ModelVersion, Parameter, Parameters, bytes_elements, bytes_tensor};
@@ -146,5 +148,5 @@ impl CallState {
 
 fn options(parameters: &Parameters) -> Result<GenerationOptions, Fault> {
     let json = serde_json::to_vec(parameters).expect("numbers and texts are JSON");
-    GenerationOptions::parse(&json).map_err(|error| invalid(format!("the parameters: {error}")))
+    GenerationOptions::read(&[PROMPT_FIELDS], &json, false)
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 use futures_util::stream;
 use lineside_client::{CallError, TextCall, TextStream};
 use lineside_wire::{
-    EngineInfo, FinishReason, GeneratedEnd, GeneratedItem, ModelInfo, ModelState, TextModel, testing,
+    EngineInfo, FinishReason, GeneratedEnd, GeneratedItem, ModelInfo, ModelState, TEXT_REVISION, TextModel,
+    testing,
 };
 
 use crate::line::{PRESS, WELD};
@@ -19,6 +20,8 @@ pub(crate) fn talk() -> ModelInfo {
         chats: true,
         keeps_schemas: true,
         calls_tools: true,
+        reasons: false,
+        revision: TEXT_REVISION,
     });
     let engine = EngineInfo { text, ..EngineInfo::default() };
     ModelInfo { engine: Some(Box::new(engine)), ..testing::model("talk", ModelState::Ready) }

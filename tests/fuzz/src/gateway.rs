@@ -10,3 +10,13 @@ pub fn jsonrpc(bytes: &[u8]) {
 pub fn oip(bytes: &[u8]) {
     lineside_gateway::fuzzing::oip(bytes);
 }
+
+/// A body of `POST /v1/responses`. It is part of the target `openai`.
+pub fn responses(bytes: &[u8]) {
+    lineside_gateway::fuzzing::responses(bytes);
+}
+
+/// A body of `POST /v1/chat/completions` or `/v1/completions`. It is part of the target `openai`.
+pub fn completions(bytes: &[u8]) {
+    lineside_gateway::fuzzing::completions(bytes);
+}

@@ -13,8 +13,14 @@ mod wire;
 
 pub use certs::{enrolment, identity, token};
 pub use gateway::{jsonrpc, oip};
-pub use lineside_gateway_upstream::fuzzing::openai;
 pub use mesh::serve;
-pub use node::{bmp, gguf, model, table};
+pub use node::{bmp, gguf, model, table, tool_calls};
 pub use prediction::prediction;
 pub use wire::{frame, message};
+
+/// OpenAI's protocol: an upstream's response, or a request for a generation.
+pub fn openai(bytes: &[u8]) {
+    lineside_gateway_upstream::fuzzing::openai(bytes);
+    gateway::responses(bytes);
+    gateway::completions(bytes);
+}

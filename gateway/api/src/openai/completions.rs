@@ -1,5 +1,8 @@
 //! `POST /v1/chat/completions` and `/v1/completions`: messages or a text in, a text out, whole or token by token.
 
+mod fields;
+mod functions;
+mod request;
 mod response;
 mod turns;
 
@@ -14,26 +17,26 @@ use http::StatusCode;
 use lineside_gateway_core::{
     auth::Permission,
     encoding,
-    errors::{Rejection, invalid},
-    inference::{GenerationOptions, GenerationRequest, Prompt},
+    errors::Rejection,
+    inference::GenerationRequest,
+    inference::split_tag,
+    lenient::repair_surrogates,
     models::nodes_of,
     request_context::RequestContext,
     response::{HttpResponse, event},
 };
 use lineside_wire::{Fault, GeneratedItem};
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
-use super::errors::error_body;
-use response::{Form, Head};
+use super::errors::{error_body, naming_prompt};
+use response::Head;
 use turns::{StartedGeneration, Turns};
 
+pub use fields::{CHAT_FIELDS, COMPLETION_FIELDS};
+pub use request::CompletionRequest;
 pub use response::{ChatCompletion, Completion};
 
-/// Most prompts of one request.
-const PROMPTS_MAX: usize = 16;
-
-/// What chat and plain requests have together, beside [`GenerationOptions`].
+/// The fields that say which model responds, and how the response is sent.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Common<'a> {
@@ -49,71 +52,50 @@ struct StreamOptions {
     include_usage: Option<bool>,
 }
 
-#[derive(Deserialize)]
-struct ChatRequest<'a> {
-    #[serde(borrow)]
-    messages: &'a RawValue,
-    #[serde(default, borrow)]
-    tools: Option<&'a RawValue>,
-}
-
-#[derive(Deserialize)]
-struct CompletionRequest<'a> {
-    #[serde(borrow)]
-    prompt: &'a RawValue,
-}
-
 /// Answers a conversation.
 pub async fn chat(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    answer(ctx, Form::Chat).await
+    answer(ctx, |body| CompletionRequest::chat(body)).await.map_err(naming_prompt("messages"))
 }
 
 /// Goes on with a text.
 pub async fn complete(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    answer(ctx, Form::Text).await
+    answer(ctx, |body| CompletionRequest::text(body)).await.map_err(naming_prompt("prompt"))
 }
 
-async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<HttpResponse, Rejection> {
+async fn answer(
+    ctx: &mut RequestContext<'_>,
+    parse: fn(&[u8]) -> Result<CompletionRequest<'_>, Fault>,
+) -> Result<HttpResponse, Rejection> {
     let (body, room) = ctx.json().await?;
-    let wrong = |error| encoding::or_encoding(&body, invalid(format!("invalid request body: {error}")));
-    let common: Common<'_> = serde_json::from_slice(&body).map_err(wrong)?;
+    let body = repair_surrogates(body);
+    let wrong = |fault| encoding::or_encoding(&body, fault);
+    let common: Common<'_> = request::read(&body).map_err(wrong)?;
     let name = common.model.as_deref();
-    ctx.may(Permission::Infer, name)?;
-    let mut options = GenerationOptions::parse(&body).map_err(wrong)?;
-    options.logprobs = logprobs(form, &mut options)?;
-    let prompts = match form {
-        Form::Chat => {
-            let ChatRequest { messages, tools } = serde_json::from_slice(&body).map_err(wrong)?;
-            vec![Prompt::Chat { messages, tools }]
-        }
-        Form::Text => {
-            let CompletionRequest { prompt } = serde_json::from_slice(&body).map_err(wrong)?;
-            prompts(prompt)?
-        }
-    };
+    ctx.may(Permission::Infer, name.map(|name| split_tag(name).0))?;
+    let parsed = parse(&body).map_err(wrong)?;
     let gateway = ctx.gateway;
     let inference = ctx.inference()?;
     let model = inference.language_model(name, None)?;
-    let answers = options.take_answers()?;
     let mut requests = Vec::new();
-    for prompt in &prompts {
-        let request = GenerationRequest::new(&model, &options, prompt)?;
-        requests.extend((1..answers).map(|number| request.another(number)));
-        requests.insert(requests.len() + 1 - answers as usize, request);
+    for prompt in parsed.prompts() {
+        let request = GenerationRequest::new(&model, &parsed.options, &prompt)?;
+        requests.extend((0..parsed.choices).map(|number| request.another(number)));
     }
     let at_once = model.capabilities.rows.max(1) as usize * nodes_of(&*gateway.cluster, &model.name);
     let count = u32::try_from(requests.len()).unwrap_or(u32::MAX);
     let turns = Turns::new(inference.generations(&model.name, count)?, at_once);
-    let head = Head::new(form, name.unwrap_or(model.name.as_str()));
+    let head = Head::new(parsed.form, name.unwrap_or(model.name.as_str()));
     let is_stream = common.stream == Some(true);
     let has_usage = common.stream_options.is_some_and(|options| options.include_usage == Some(true));
     // What is sent to the nodes are copies of their own.
+    drop(parsed);
     drop((body, room));
     let mut requests = requests.into_iter();
     // What is wrong with them has a status of its own.
     let begun = requests.by_ref().take(at_once).map(|request| Arc::clone(&turns).begin(request));
     let begun = try_join_all(begun).await?;
     let flight = begun.first().map(|first| first.text.flight());
+    let dropped = begun.first().map(|first| first.text.dropped()).unwrap_or_default();
     let others = requests.map(|request| Arc::clone(&turns).begin_later(request).boxed());
     let texts = begun.into_iter().map(|begun| future::ready(Ok(begun)).boxed()).chain(others);
     let answer = if is_stream {
@@ -126,40 +108,7 @@ async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<HttpResponse
         let whole = try_join_all(whole).await?;
         HttpResponse::text(StatusCode::OK, "application/json", head.whole(&whole))
     };
-    Ok(flight.into_iter().fold(answer, HttpResponse::by))
-}
-
-/// How many likely tokens are told beside each. `logprobs` is a flag of a chat, and a number of a plain request.
-fn logprobs(form: Form, options: &mut GenerationOptions) -> Result<Option<u8>, Fault> {
-    let (wanted, top) = (options.asks_logprobs.take(), options.top_logprobs.take());
-    match (form, wanted.as_deref().map(RawValue::get)) {
-        (_, None | Some("null" | "false")) => match top {
-            Some(1..) => Err(invalid("top_logprobs needs logprobs: true")),
-            Some(0) | None => Ok(None),
-        },
-        (Form::Chat, Some("true")) => Ok(Some(top.unwrap_or_default())),
-        (Form::Chat, Some(_)) => Err(invalid("logprobs must be true or false; top_logprobs says how many")),
-        (Form::Text, Some(number)) => {
-            let number =
-                number.parse().map_err(|_| invalid("logprobs must be a whole number, at most 20"))?;
-            Ok(Some(number))
-        }
-    }
-}
-
-/// One prompt, or a list of them: texts, or lists of tokens.
-fn prompts(json: &RawValue) -> Result<Vec<Prompt<'_>>, Fault> {
-    let inner = json.get().trim_start().strip_prefix('[').map(str::trim_start);
-    if !inner.is_some_and(|inner| inner.starts_with(['"', '['])) {
-        return Ok(vec![Prompt::Text { prompt: json }]);
-    }
-    let forms = "prompt must be a string, a list of strings, a list of tokens, or a list of lists of tokens";
-    let prompts: lineside_gateway_core::bounded::List<&RawValue, PROMPTS_MAX> =
-        serde_json::from_str(json.get()).map_err(|_| invalid(forms))?;
-    if prompts.0.len() > PROMPTS_MAX {
-        return Err(invalid(format!("there are more than {PROMPTS_MAX} prompts: send several requests")));
-    }
-    Ok(prompts.0.into_iter().map(|prompt| Prompt::Text { prompt }).collect())
+    Ok(flight.into_iter().fold(answer.dropped(dropped), HttpResponse::by))
 }
 
 /// A text that has begun, or waits for its turn.

@@ -1,7 +1,10 @@
 //! Refusals in the form that OpenAI's clients read.
 
 use http::StatusCode;
-use lineside_gateway_core::errors::Rejection;
+use lineside_gateway_core::{
+    errors::{Rejection, invalid},
+    upstream::is_context_fault,
+};
 use lineside_wire::FaultCode;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -37,19 +40,54 @@ struct Error<'a> {
 const KINDS: [&str; 5] =
     ["invalid_request_error", "authentication_error", "permission_error", "rate_limit_error", "server_error"];
 
+const CONTEXT_CODE: &str = "context_length_exceeded";
+
+/// Returns a function that records which `field` of a request holds its prompt.
+pub(super) fn naming_prompt(field: &'static str) -> impl FnOnce(Rejection) -> Rejection {
+    move |mut rejection| {
+        rejection.prompt_field = Some(field);
+        rejection
+    }
+}
+
 /// The body of a refusal as JSON. Its id is in the answer's head.
 pub fn error_body(rejection: &Rejection) -> Vec<u8> {
     let name = rejection.name();
     let lower = name.to_ascii_lowercase();
+    let too_long = context_message(rejection);
     let code = match rejection.status {
+        _ if too_long.is_some() => CONTEXT_CODE,
         StatusCode::UNAUTHORIZED => "invalid_api_key",
         // The limit of a client, not the one of the gateway.
         StatusCode::TOO_MANY_REQUESTS => "rate_limit_exceeded",
         _ => &lower,
     };
     let param = (name == FaultCode::ModelNotFound.name()).then_some("model");
-    let error = Error { message: rejection.message(), kind: kind(rejection.status), param, code };
-    serde_json::to_vec(&Body { error, detail: rejection.message() }).expect("texts are JSON")
+    let param = param.or(rejection.prompt_field.filter(|_| too_long.is_some()));
+    let message = too_long.as_deref().unwrap_or(rejection.message());
+    let error = Error { message, kind: kind(rejection.status), param, code };
+    serde_json::to_vec(&Body { error, detail: message }).expect("texts are JSON")
+}
+
+/// For a prompt that exceeds the context, returns a message with what clients search it for: litellm for OpenAI's first
+/// words, and LangChain for the code.
+fn context_message(rejection: &Rejection) -> Option<String> {
+    let message = rejection.message();
+    // An upstream's error after status 200 is the caller's fault only for this reason.
+    let is_of_upstream = message.starts_with("upstream ")
+        && ["rejected the prompt as too long", "sent an error after status 200"]
+            .iter()
+            .any(|words| message.contains(words));
+    if rejection.name() != FaultCode::InvalidParams.name()
+        || !(is_of_upstream || is_context_fault(&invalid(message)))
+    {
+        return None;
+    }
+    // A route's message goes on with the edge's context, which is not the one that decided.
+    let own = message.split(';').next().and_then(|own| own.split_once("context ends at "));
+    let tokens = own.and_then(|(_, rest)| rest.split(':').next()?.parse::<u32>().ok());
+    let length = tokens.map_or_else(|| "exceeded".to_owned(), |tokens| format!("{tokens} tokens"));
+    Some(format!("This model's maximum context length is {length}: {message} ({CONTEXT_CODE})"))
 }
 
 /// The coarse kind that clients make their exceptions of.
@@ -86,6 +124,26 @@ mod tests {
         for (code, expected) in expected {
             assert_eq!(body(code), expected);
         }
+    }
+
+    #[test]
+    fn a_prompt_that_is_too_long_has_the_code_and_words_of_openai() {
+        let error = |message: &str| {
+            let rejection = naming_prompt("messages")(invalid(message).into());
+            serde_json::from_slice::<Value>(&error_body(&rejection)).expect("JSON")["error"].take()
+        };
+        for (message, length) in [
+            ("the prompt has 900 tokens, and the model's context ends at 512: shorten it", "512 tokens"),
+            ("upstream hq rejected the prompt as too long (status 400): no", "exceeded"),
+        ] {
+            let expected = json!({
+                "message": format!("This model's maximum context length is {length}: {message} (context_length_exceeded)"),
+                "type": "invalid_request_error", "param": "messages", "code": "context_length_exceeded",
+            });
+            assert_eq!(error(message), expected);
+        }
+        let other = error("upstream hq rejected the request (status 400): no");
+        assert_eq!((&other["code"], &other["param"]), (&json!("invalid_params"), &Value::Null));
     }
 
     #[test]

@@ -58,7 +58,7 @@ impl Content {
     fn text(self) -> String {
         match self {
             Self::Text(text) => text,
-            Self::Parts(parts) => parts.into_iter().map(|part| part.text).collect(),
+            Self::Parts(parts) => parts.into_iter().map(|part| part.text).collect::<Vec<_>>().join("\n"),
             Self::None(()) => String::new(),
         }
     }
@@ -66,7 +66,8 @@ impl Content {
 
 fn add(hasher: &mut DefaultHasher, role: &str, text: &str) {
     role.hash(hasher);
-    // Clients trim what they show, and send back what they show.
+    // Clients send back what they show: trimmed, and with or without the reasoning.
+    let text = text.rsplit_once("</think>").map_or(text, |(_, response)| response);
     text.trim().hash(hasher);
 }
 
@@ -144,6 +145,19 @@ mod tests {
         assert_eq!(known.find(&conversation(&next.replace("Why?", "Who?"))), None);
         let other = Conversation::of(&"sing".parse().unwrap(), next).unwrap();
         assert_eq!(known.find(&other), None);
+    }
+
+    #[test]
+    fn reasoning_and_parts_do_not_hide_a_conversation() {
+        let known = Conversations::default();
+        known.remember(conversation(r#"[{"role": "user", "content": "A\nB"}]"#).with("Four."), PRESS);
+        for answer in [r#""Four.", "reasoning_content": "Hm.""#, r#""<think>Hm.</think>\n\nFour.""#] {
+            let next = format!(
+                r#"[{{"role": "user", "content": [{{"text": "A"}}, {{"text": "B"}}]}},
+                    {{"role": "assistant", "content": {answer}}}, {{"role": "user", "content": "Why?"}}]"#
+            );
+            assert_eq!(known.find(&conversation(&next)), Some(PRESS), "{answer}");
+        }
     }
 
     #[test]

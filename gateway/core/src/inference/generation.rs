@@ -12,15 +12,17 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use lineside_client::{TextCall, TextStream};
 use lineside_wire::{
-    CallContext, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, LoadReport, ModelInfo,
-    ModelName, ModelState, ModelVersion, RunReport, TextModel, ToolCall,
+    CallContext, Dropped, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, LoadReport,
+    ModelInfo, ModelName, ModelState, ModelVersion, RunReport, TextModel, ToolCall,
 };
 use tokio::time::Instant;
 
 use super::{
     Envelope, Inference, InferenceError,
     conversation::Conversation,
-    options::{Document, GenerationOptions, Prompt},
+    document::Document,
+    options::{GenerationOptions, Prompt},
+    outdated::outdated_nodes,
     permit,
     routed_text::RoutedText,
 };
@@ -40,6 +42,7 @@ pub struct LanguageModel {
     pub version: ModelVersion,
     /// Unless the client named a version the node chooses: the gateway's list may be a moment old.
     is_version_named: bool,
+    pub has_route: bool,
     pub capabilities: TextModel,
 }
 
@@ -53,6 +56,11 @@ pub struct GenerationRequest {
     /// Texts that a node writes at once.
     rows: u32,
     is_local_only: bool,
+}
+
+/// Splits `NAME:2` into a model's name and its version. `NAME:latest` names none.
+pub fn split_tag(name: &str) -> (&str, Option<&str>) {
+    name.rsplit_once(':').map_or((name, None), |(name, tag)| (name, (tag != "latest").then_some(tag)))
 }
 
 /// Finds the language model that is meant: without a name, the only one that there is.
@@ -104,7 +112,7 @@ impl GenerationRequest {
         prompt: &Prompt<'_>,
     ) -> Result<Self, Fault> {
         let version = model.is_version_named.then_some(model.version);
-        let document = Document::new(prompt, options);
+        let document = Document::new(prompt, options, model.capabilities.reasons || model.has_route)?;
         let params = options.params(model.name.clone(), version)?;
         let params = GenerateParams { tool_calls: document.has_tools(), ..params };
         let conversation = prompt.messages().and_then(|messages| Conversation::of(&model.name, messages));
@@ -141,6 +149,9 @@ impl GenerationRequest {
 /// A running generation. Dropping it cancels it.
 pub struct Generation {
     stream: TokenStream,
+    /// The first item, which was read ahead for `dropped`.
+    first: Option<Result<GeneratedItem, Fault>>,
+    dropped: Dropped,
     source: Option<Arc<Source>>,
     shared: Arc<Shared>,
     model: ModelName,
@@ -153,11 +164,13 @@ pub struct Generation {
 }
 
 impl Inference<'_> {
-    /// Finds the language model that a request names; without a name, the only one that the caller sees.
+    /// Finds the language model that a request names, also as `NAME:TAG`; without a name, the only one that the caller sees.
     ///
     /// # Errors
     /// The caller may not use it, there is none or there are several, or it is no language model.
     pub fn language_model(&self, name: Option<&str>, version: Option<&str>) -> Result<LanguageModel, Fault> {
+        let (name, tag) = name.map(split_tag).unzip();
+        let version = version.or_else(|| tag.flatten());
         let models = name.map_or_else(|| self.gateway.models(), |name| self.gateway.models_for(name));
         self.language_model_among(models, name, version)
     }
@@ -187,7 +200,9 @@ impl Inference<'_> {
             (found, _) => found?,
         };
         let is_version_named = version.is_some();
-        Ok(LanguageModel { name: model.name.clone(), version: model.version, is_version_named, capabilities })
+        let has_route = self.shared().routing.route(model.name.as_str()).is_some();
+        let (name, version) = (model.name.clone(), model.version);
+        Ok(LanguageModel { name, version, is_version_named, has_route, capabilities })
     }
 
     /// Starts one generation, and waits for its first token.
@@ -270,13 +285,16 @@ impl Generations {
                 Box::pin(text.start(call)).await.map(|(stream, source, edge)| (stream, Some(source), edge))
             }
         };
-        let (stream, source, edge) =
+        let (mut stream, source, edge) =
             started.inspect_err(|error| error.count(shared, &model, route.is_some()))?;
         // Only the model's own nodes keep its KV cache.
         let conversation =
             conversation.filter(|_| source.as_ref().is_none_or(|source| source.reason.is_none()));
+        let first = stream.next().await.transpose();
         Ok(Generation {
             stream,
+            dropped: first.iter().flatten().next().map(|item| item.dropped).unwrap_or_default(),
+            first,
             source,
             shared: Arc::clone(shared),
             model,
@@ -295,8 +313,14 @@ pub(crate) async fn start_on_cluster(
     mut call: TextCall,
 ) -> Result<TextStream, InferenceError> {
     let Gateway { cluster, shared, .. } = gateway;
+    let option = serde_json::from_slice::<Document<'_>>(&call.prompt)
+        .ok()
+        .and_then(|document| document.newer_option());
+    let outdated =
+        option.map(|option| outdated_nodes(&cluster.members().members, &call.params.model, option));
+    let outdated = outdated.transpose()?.unwrap_or_default();
     let span = shared.trace_call(call.params.model.as_str(), &mut call.context);
-    match cluster.generate(call).await {
+    match cluster.generate(call, outdated).await {
         Ok(stream) => {
             if let Some(span) = span {
                 shared.traced_text(span, stream.node, stream.attempts);
@@ -320,12 +344,21 @@ impl Generation {
         Flight::failed(Some(node), attempts).with_source(self.source.clone())
     }
 
-    /// The next item; `None` behind the last.
+    /// Returns what the node left out of the prompt.
+    pub const fn dropped(&self) -> Dropped {
+        self.dropped
+    }
+
+    /// The next item; `None` behind the last. An item may be empty, as a keep-alive.
     ///
     /// # Errors
     /// Why it does not come to its end. Nothing comes after an error.
     pub async fn next(&mut self) -> Result<Option<GeneratedItem>, Fault> {
-        match self.stream.next().await {
+        let next = match self.first.take() {
+            Some(first) => first.map(Some),
+            None => self.stream.next().await,
+        };
+        match next {
             Ok(Some(item)) => {
                 if let Some((_, answer)) = &mut self.conversation {
                     answer.push_str(&item.text);
@@ -352,10 +385,11 @@ impl Generation {
         let mut whole = FinishedGeneration::default();
         while let Some(item) = self.next().await? {
             whole.text.push_str(&item.text);
+            whole.reasoning.push_str(&item.reasoning);
             whole.tool_calls.extend_from_slice(&item.tool_calls);
             if let Some(end) = item.end {
-                whole.end = Some(end);
-            } else {
+                (whole.end, whole.reasoning_tokens) = (Some(end), item.reasoning_tokens);
+            } else if item.token.is_some() || !item.logprobs.is_empty() {
                 whole.tokens.push(item);
             }
         }
@@ -384,6 +418,10 @@ impl Generation {
 #[derive(Default)]
 pub struct FinishedGeneration {
     pub text: String,
+    /// Empty unless the request separates it from the text.
+    pub reasoning: String,
+    /// How many of the completion's tokens were reasoning.
+    pub reasoning_tokens: u32,
     /// The tools that the model calls.
     pub tool_calls: Vec<ToolCall>,
     /// Its tokens, in their order.

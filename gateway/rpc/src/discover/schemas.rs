@@ -83,6 +83,7 @@ fn texts() -> Value {
         "ChatMessage": object(&["role", "content"], &json!({
             "role": {"type": "string", "enum": ["system", "developer", "user", "assistant", "tool"]},
             "content": {"description": "A string, or an array of text parts."},
+            "reasoning_content": schema("Text"),
         })),
         "ChatMessages": list("ChatMessage"),
         "ChatTools": {"type": "array", "items": {"type": "object"}, "description": "In OpenAI's format."},
@@ -93,6 +94,8 @@ fn texts() -> Value {
         })),
         "TemplateOptions": {"type": "object", "description": "For example enable_thinking, for reasoning \
             models."},
+        "LogitBias": {"type": "object", "additionalProperties": {"type": "number"}, "description": "By token id; \
+            -100 bans a token."},
         "ToolCall": object(&["id", "name", "arguments"], &json!({
             "id": schema("Text"), "name": schema("Text"),
             "arguments": {"type": "string", "description": "A JSON object, encoded as a string."},
@@ -103,6 +106,7 @@ fn texts() -> Value {
         "GeneratedText": object(&["model", "finish_reason", "usage"], &json!({
             "model": schema("ModelName"), "text": schema("Text"), "usage": schema("TextUsage"),
             "tool_calls": list("ToolCall"), "source": schema("Text"), "reason": schema("Text"),
+            "reasoning": schema("Text"),
             "finish_reason": {"type": "string", "enum": ["stop", "length", "tool_calls"]},
             "items": {"$ref": schema("Count")["$ref"], "description": "Replaces `text` when the generation \
                 is streamed."},
@@ -169,7 +173,8 @@ fn models() -> Value {
         ),
         "TextModel": object(&["context", "rows", "token_bytes", "chats", "keeps_schemas", "calls_tools"], &json!({
             "context": schema("Count"), "rows": schema("Count"), "token_bytes": schema("Count"), "chats": schema("Flag"),
-            "keeps_schemas": schema("Flag"), "calls_tools": schema("Flag"),
+            "keeps_schemas": schema("Flag"), "calls_tools": schema("Flag"), "reasons": schema("Flag"),
+            "revision": schema("Count"),
         })),
         "RolloutInfo": object(&["state", "from", "content"], &json!({
             "state": {"type": "string", "enum": ["running", "proved", "back"]}, "from": schema("ModelVersion"),

@@ -2,8 +2,13 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use bytes::Bytes;
 use lineside_gateway_core::{
-    inference::{FinishedGeneration, Generation, GenerationOptions, GenerationRequest, Prompt},
+    inference::{
+        FinishedGeneration, Generation, GenerationOptions, GenerationRequest, MESSAGES_FIELDS, PROMPT_FIELDS,
+        Prompt,
+    },
+    lenient::repair_surrogates,
     request_log::LoggedRequest,
     routing::Source,
 };
@@ -19,7 +24,8 @@ use crate::{
 
 impl RpcContext<'_> {
     pub(super) async fn generate(&self, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
-        let (extra, options, params) = text(call.params)?;
+        let repaired = call.params.and_then(repaired);
+        let (extra, options, params) = text(repaired.as_deref().or(call.params))?;
         let prompt = params.prompt()?;
         let TextParams { model, version, .. } = params;
         let items = self.items.as_ref().zip(call.id).filter(|_| extra.stream);
@@ -39,8 +45,8 @@ impl RpcContext<'_> {
         let written = match items {
             Some((outbox, id)) => stream_text(outbox, id, &model, text).await?,
             None => {
-                let FinishedGeneration { text, tool_calls, end, .. } = text.whole().await?;
-                GeneratedText { tool_calls, ..GeneratedText::new(&model, end, Some(text), None) }
+                let FinishedGeneration { text, reasoning, tool_calls, end, .. } = text.whole().await?;
+                GeneratedText { reasoning, tool_calls, ..GeneratedText::new(&model, end, Some(text), None) }
             }
         };
         let json =
@@ -50,6 +56,12 @@ impl RpcContext<'_> {
     }
 }
 
+/// Returns a copy of params that have an escape which may be half a surrogate pair, without such halves.
+fn repaired(params: &RawValue) -> Option<Box<RawValue>> {
+    let json = Some(params.get()).filter(|json| json.contains(r"\ud") || json.contains(r"\uD"))?;
+    serde_json::from_slice(&repair_surrogates(Bytes::copy_from_slice(json.as_bytes()))).ok()
+}
+
 /// Reads the params of a text. Pure.
 ///
 /// # Errors
@@ -57,8 +69,11 @@ impl RpcContext<'_> {
 pub fn text(params: Option<&RawValue>) -> Result<(Extra, GenerationOptions, TextParams<'_>), Fault> {
     let params = by_name(params)?;
     let wrong = |error| Fault::new(FaultCode::InvalidParams, format!("params: {error}"));
-    let options = GenerationOptions::parse(params.as_bytes()).map_err(wrong)?;
-    Ok((Extra::read(params)?, options, serde_json::from_str(params).map_err(wrong)?))
+    let text: TextParams<'_> = serde_json::from_str(params).map_err(wrong)?;
+    let fields = if text.messages.is_some() { MESSAGES_FIELDS } else { PROMPT_FIELDS };
+    // Released callers find the reasoning in `text`.
+    let options = GenerationOptions::read(&[fields], params.as_bytes(), false)?;
+    Ok((Extra::read(params)?, options, text))
 }
 
 /// The params of `generate_text`, beside [`GenerationOptions`] and [`Extra`].
@@ -99,6 +114,8 @@ struct GeneratedText<'a> {
     model: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     text: Option<String>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    reasoning: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tool_calls: Vec<ToolCall>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -133,6 +150,7 @@ impl<'a> GeneratedText<'a> {
         Self {
             model: model.as_str(),
             text,
+            reasoning: String::new(),
             tool_calls: Vec::new(),
             items,
             finish_reason,
@@ -158,6 +176,10 @@ async fn stream_text<'a>(
     let mut number = 0;
     let mut ended = None;
     while let Some(item) = text.next().await? {
+        // A keep-alive. The WebSocket has its own.
+        if item == GeneratedItem::default() {
+            continue;
+        }
         ended = item.end;
         let text = jsonrpc::notification(ITEM, &Item { id, number, item });
         // The connection that nobody writes any more is gone, and with it this call.

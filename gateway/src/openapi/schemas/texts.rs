@@ -9,7 +9,8 @@ pub(super) fn schemas() -> Value {
         "type": "object",
         "required": ["role"],
         "properties": {
-            "role": {"enum": ["system", "developer", "user", "assistant", "tool"]},
+            "role": {"enum": ["system", "developer", "user", "assistant", "tool", "function"]},
+            "reasoning_content": text("The reasoning of an earlier response, for the chat template."),
             "content": {
                 "description": "A string, or an array of text parts.",
                 "anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "object"}}],
@@ -28,6 +29,11 @@ pub(super) fn schemas() -> Value {
         "type": "object",
         "description": "Variables for the model's chat template, such as `enable_thinking`.",
     });
+    chat["parallel_tool_calls"] = flag("With false, the model calls at most one tool.");
+    chat["continue_final_message"] = flag("Continues the last message instead of responding to it.");
+    chat["add_generation_prompt"] = flag("With false, the chat template opens no assistant message.");
+    chat["reasoning_effort"] = text("`none` turns reasoning off; a level such as `high` turns it on.");
+    chat["reasoning_format"] = text("`none` leaves reasoning in `content`; default: `reasoning_content`.");
     chat["logprobs"] = json!({"type": "boolean", "description": "Return the log probability of each token."});
     chat["top_logprobs"] = count("The number of most likely tokens to return at each position, at most 20.");
     let mut plain = options();
@@ -58,10 +64,13 @@ pub(super) fn schemas() -> Value {
     })
 }
 
+fn flag(about: &str) -> Value {
+    json!({"type": "boolean", "description": about})
+}
+
 /// What both have. Where something is left out, it is as the model's files say.
 fn options() -> Value {
     let number = |about: &str| json!({"type": "number", "description": about});
-    let flag = |about: &str| json!({"type": "boolean", "description": about});
     json!({
         "model": text("The model's name; optional if there is only one language model."),
         "max_tokens": count("Maximum tokens to generate; default: as many as the node has capacity for."),
@@ -71,7 +80,11 @@ fn options() -> Value {
         "top_k": {"type": "integer", "description": "Samples only from this many of the most likely tokens."},
         "min_p": number("Minimum probability of a token, relative to the most likely one."),
         "repetition_penalty": number("Above 1, repeated tokens become less likely."),
-        "seed": {"type": "integer", "description": "The same seed gives the same output."},
+        "repeat_last_n": {"type": "integer", "description": "The window of that penalty in tokens; -1 is all."},
+        "presence_penalty": number("Subtracted from the logit of each token that was generated."),
+        "frequency_penalty": number("Subtracted from a token's logit each time it was generated."),
+        "logit_bias": {"type": "object", "description": "Added to logits, by token id; -100 bans a token."},
+        "seed": {"type": "integer", "description": "The same seed gives the same output; -1 is random."},
         "stop": {
             "description": "Up to 16 stop sequences; they are not included in the output.",
             "anyOf": [{"type": "string"}, {"type": "array", "items": {"type": "string"}, "maxItems": 16}],

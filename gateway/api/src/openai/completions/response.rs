@@ -10,13 +10,40 @@ use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob, Too
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// Which of the two forms a request has.
+/// The form of a request, and of its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     /// Messages in, a message out.
     Chat,
+    /// A chat with the deprecated `functions`, whose message has a `function_call` in place of tool calls.
+    Functions,
     /// A text that goes on.
     Text,
+}
+
+impl Form {
+    fn finish_reason(self, end: Option<GeneratedEnd>) -> Option<&'static str> {
+        end.map(|end| match (end.reason, self) {
+            (FinishReason::ToolCalls, Self::Functions) => "function_call",
+            (FinishReason::ToolCalls, _) => "tool_calls",
+            (FinishReason::Length, _) => "length",
+            (FinishReason::Stop, _) => "stop",
+        })
+    }
+
+    /// `first` is the number of the first call in a stream.
+    fn calls(self, calls: &[ToolCall], first: Option<usize>) -> Calls<'_> {
+        if self == Self::Functions {
+            return Calls { tool_calls: Vec::new(), function_call: calls.first().map(CalledFunction::from) };
+        }
+        let calls = calls.iter().enumerate().map(|(at, call)| ChatToolCall {
+            index: first.map(|first| first + at),
+            id: &call.id,
+            kind: "function",
+            function: call.into(),
+        });
+        Calls { tool_calls: calls.collect(), function_call: None }
+    }
 }
 
 /// What all parts of an answer have together.
@@ -55,7 +82,7 @@ struct ChatChoice<'a> {
     logprobs: Option<ChatLogprobs<'a>>,
     /// `stop` where the model came to its end or a stop text came, `tool_calls` where it calls tools, else `length`.
     #[schemars(with = "String")]
-    finish_reason: Option<FinishReason>,
+    finish_reason: Option<&'static str>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -65,8 +92,23 @@ struct ChatMessage<'a> {
     role: &'static str,
     /// Absent where the answer is nothing but calls of tools.
     content: Option<&'a str>,
+    /// Always null: a model that refuses does so in `content`.
+    refusal: Option<&'a str>,
+    /// What the model wrote before its response.
+    #[serde(skip_serializing_if = "str::is_empty")]
+    reasoning_content: &'a str,
+    #[serde(flatten)]
+    calls: Calls<'a>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct Calls<'a> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tool_calls: Vec<ChatToolCall<'a>>,
+    /// The call, for a request with the deprecated `functions`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    function_call: Option<CalledFunction<'a>>,
 }
 
 /// A tool that the model wants to be called.
@@ -92,9 +134,9 @@ struct CalledFunction<'a> {
     arguments: &'a str,
 }
 
-impl<'a> ChatToolCall<'a> {
-    fn new(index: Option<usize>, ToolCall { id, name, arguments }: &'a ToolCall) -> Self {
-        Self { index, id, kind: "function", function: CalledFunction { name, arguments } }
+impl<'a> From<&'a ToolCall> for CalledFunction<'a> {
+    fn from(ToolCall { name, arguments, .. }: &'a ToolCall) -> Self {
+        Self { name, arguments }
     }
 }
 
@@ -102,6 +144,8 @@ impl<'a> ChatToolCall<'a> {
 #[schemars(inline)]
 struct ChatLogprobs<'a> {
     content: Vec<ChatToken<'a>>,
+    /// Always null.
+    refusal: (),
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -154,7 +198,7 @@ struct TextChoice<'a> {
     logprobs: Option<TextLogprobs<'a>>,
     /// `stop` where the model came to its end or a stop text came, else `length`.
     #[schemars(with = "String")]
-    finish_reason: Option<FinishReason>,
+    finish_reason: Option<&'static str>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -174,6 +218,14 @@ struct TextUsage {
     completion_tokens: u32,
     total_tokens: u32,
     prompt_tokens_details: PromptDetails,
+    completion_tokens_details: CompletionDetails,
+}
+
+#[derive(Clone, Copy, Default, Serialize, JsonSchema)]
+#[schemars(inline)]
+struct CompletionDetails {
+    /// The completion's tokens that were reasoning.
+    reasoning_tokens: u32,
 }
 
 #[derive(Clone, Copy, Default, Serialize, JsonSchema)]
@@ -184,13 +236,16 @@ struct PromptDetails {
 }
 
 impl TextUsage {
-    fn add(&mut self, end: &GeneratedEnd) {
+    fn add(&mut self, end: Option<GeneratedEnd>, reasoning_tokens: u32) {
+        let Some(end) = end else { return };
         // An upstream can report any number.
         self.prompt_tokens = self.prompt_tokens.saturating_add(end.prompt_tokens);
         self.completion_tokens = self.completion_tokens.saturating_add(end.completion_tokens);
         self.total_tokens = self.prompt_tokens.saturating_add(self.completion_tokens);
         let cached = &mut self.prompt_tokens_details.cached_tokens;
         *cached = cached.saturating_add(end.cached_tokens);
+        let reasoning = &mut self.completion_tokens_details.reasoning_tokens;
+        *reasoning = reasoning.saturating_add(reasoning_tokens);
     }
 }
 
@@ -211,7 +266,7 @@ struct ChatDelta<'a> {
     index: usize,
     delta: Delta<'a>,
     logprobs: Option<ChatLogprobs<'a>>,
-    finish_reason: Option<FinishReason>,
+    finish_reason: Option<&'static str>,
 }
 
 #[derive(Serialize)]
@@ -220,13 +275,15 @@ struct Delta<'a> {
     role: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     content: Option<&'a str>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    tool_calls: Vec<ChatToolCall<'a>>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    reasoning_content: &'a str,
+    #[serde(flatten)]
+    calls: Calls<'a>,
 }
 
 impl Head {
     pub(super) fn new(form: Form, model: &str) -> Self {
-        let prefix = if form == Form::Chat { "chatcmpl" } else { "cmpl" };
+        let prefix = if form == Form::Text { "cmpl" } else { "chatcmpl" };
         let id = new_request_id();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self {
@@ -241,22 +298,22 @@ impl Head {
 
     /// The answer with whole texts.
     pub(super) fn whole(mut self, texts: &[FinishedGeneration]) -> Vec<u8> {
-        texts.iter().filter_map(|text| text.end.as_ref()).for_each(|end| self.usage.add(end));
+        for text in texts {
+            self.usage.add(text.end, text.reasoning_tokens);
+        }
         let Self { id, created, model, usage, .. } = &self;
-        let reason = |text: &FinishedGeneration| text.end.map(|end| end.reason);
+        let reason = |text: &FinishedGeneration| self.form.finish_reason(text.end);
         match self.form {
-            Form::Chat => {
+            Form::Chat | Form::Functions => {
                 let choices = texts.iter().enumerate().map(|(index, text)| ChatChoice {
                     index,
                     message: ChatMessage {
                         role: "assistant",
                         content: Some(text.text.as_str())
                             .filter(|content| text.tool_calls.is_empty() || !content.is_empty()),
-                        tool_calls: text
-                            .tool_calls
-                            .iter()
-                            .map(|call| ChatToolCall::new(None, call))
-                            .collect(),
+                        refusal: None,
+                        reasoning_content: &text.reasoning,
+                        calls: self.form.calls(&text.tool_calls, None),
                     },
                     logprobs: chat_logprobs(&text.tokens),
                     finish_reason: reason(text),
@@ -285,16 +342,15 @@ impl Head {
         let called = self.begun.entry(index).or_default();
         let first_call = *called;
         *called += item.tool_calls.len();
-        item.end.iter().for_each(|end| self.usage.add(end));
-        let finish_reason = item.end.map(|end| end.reason);
+        self.usage.add(item.end, item.reasoning_tokens);
+        let finish_reason = self.form.finish_reason(item.end);
         let items = std::slice::from_ref(item);
         match self.form {
-            Form::Chat => {
+            Form::Chat | Form::Functions => {
                 let role = is_first.then_some("assistant");
                 let content = Some(item.text.as_str()).filter(|text| is_first || !text.is_empty());
-                let calls = (first_call..).zip(&item.tool_calls);
-                let tool_calls = calls.map(|(at, call)| ChatToolCall::new(Some(at), call)).collect();
-                let delta = Delta { role, content, tool_calls };
+                let calls = self.form.calls(&item.tool_calls, Some(first_call));
+                let delta = Delta { role, content, reasoning_content: &item.reasoning, calls };
                 let logprobs = chat_logprobs(items);
                 self.json(&[ChatDelta { index, delta, logprobs, finish_reason }], None)
             }
@@ -312,7 +368,7 @@ impl Head {
 
     fn json<C: Serialize>(&self, choices: &[C], usage: Option<TextUsage>) -> Vec<u8> {
         let Self { id, created, model, .. } = self;
-        let object = if self.form == Form::Chat { "chat.completion.chunk" } else { "text_completion" };
+        let object = if self.form == Form::Text { "text_completion" } else { "chat.completion.chunk" };
         json(&Chunk { id, object, created: *created, model, choices, usage })
     }
 }
@@ -327,7 +383,7 @@ fn chat_logprobs(tokens: &[GeneratedItem]) -> Option<ChatLogprobs<'_>> {
         Some(ChatToken { token: chosen.into(), top_logprobs: likeliest.iter().map(Into::into).collect() })
     });
     let content: Vec<_> = told.collect();
-    (!content.is_empty()).then_some(ChatLogprobs { content })
+    (!content.is_empty()).then_some(ChatLogprobs { content, refusal: () })
 }
 
 fn text_logprobs(tokens: &[GeneratedItem]) -> Option<TextLogprobs<'_>> {
@@ -383,7 +439,7 @@ mod tests {
         };
         let chat = read(&Head::new(Form::Chat, "talk").whole(&[text]));
         let choice = &chat["choices"][0];
-        assert_eq!(choice["message"], json!({"role": "assistant", "content": "a b"}));
+        assert_eq!(choice["message"], json!({"role": "assistant", "content": "a b", "refusal": null}));
         assert_eq!(
             (&choice["finish_reason"], &chat["object"]),
             (&json!("length"), &json!("chat.completion"))
@@ -415,7 +471,7 @@ mod tests {
         let text = FinishedGeneration { tool_calls: vec![call("look")], ..FinishedGeneration::default() };
         let message = &read(&Head::new(Form::Chat, "talk").whole(&[text]))["choices"][0]["message"];
         let function = json!({"name": "look", "arguments": "{\"a\": 1}"});
-        let expected = json!({"role": "assistant", "content": null,
+        let expected = json!({"role": "assistant", "content": null, "refusal": null,
             "tool_calls": [{"id": "abc234567", "type": "function", "function": function}]});
         assert_eq!(*message, expected);
 

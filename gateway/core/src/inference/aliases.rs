@@ -1,0 +1,231 @@
+//! The names that other servers have for OpenAI's options, translated into those. Pure.
+
+use lineside_wire::Fault;
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+
+use super::{
+    Field, GenerationOptions,
+    document::format_kind,
+    fields::check,
+    shared_fields::{BUDGET_FIELDS, STRUCTURED_FIELDS},
+};
+use crate::{
+    errors::{excerpt, invalid},
+    lenient::whole,
+};
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Aliases<'a> {
+    #[serde(deserialize_with = "whole")]
+    n_predict: Option<i64>,
+    #[serde(deserialize_with = "whole")]
+    max_new_tokens: Option<i64>,
+    #[serde(borrow)]
+    json_schema: Option<&'a RawValue>,
+    #[serde(borrow)]
+    guided_json: Option<&'a RawValue>,
+    #[serde(borrow)]
+    guided_choice: Option<&'a RawValue>,
+    #[serde(borrow)]
+    structured_outputs: Option<&'a RawValue>,
+    /// OpenRouter's, and that of OpenAI's responses.
+    #[serde(borrow)]
+    reasoning: Option<&'a RawValue>,
+    /// Ollama's.
+    #[serde(borrow)]
+    think: Option<&'a RawValue>,
+    /// DeepSeek's and Anthropic's.
+    #[serde(borrow)]
+    thinking: Option<&'a RawValue>,
+    /// Qwen's.
+    #[serde(borrow)]
+    enable_thinking: Option<&'a RawValue>,
+    reasoning_format: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StructuredOutputs<'a> {
+    #[serde(borrow)]
+    json: Option<&'a RawValue>,
+    #[serde(borrow)]
+    choice: Option<&'a RawValue>,
+    json_object: Option<bool>,
+}
+
+/// The object form of `reasoning` and `thinking`.
+#[derive(Deserialize)]
+struct Reasoning {
+    effort: Option<String>,
+    enabled: Option<bool>,
+    #[serde(rename = "type")]
+    kind: Option<String>,
+}
+
+/// A `response_format` as nodes read it.
+#[derive(Serialize)]
+#[serde(tag = "type", rename_all = "snake_case")]
+enum Format<'a> {
+    JsonObject {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        schema: Option<&'a RawValue>,
+    },
+    Choice {
+        choices: &'a RawValue,
+    },
+}
+
+impl Aliases<'_> {
+    /// Writes them into `options`.
+    ///
+    /// # Errors
+    /// One of them is invalid, or conflicts with another option.
+    pub(super) fn apply(&self, options: &mut GenerationOptions) -> Result<(), Fault> {
+        options.max_completion_tokens = self.n_predict.or(options.max_completion_tokens);
+        options.max_tokens = options.max_tokens.or(self.max_new_tokens);
+        for (name, format) in self.formats()? {
+            if options.response_format.as_deref().is_some_and(|format| format_kind(format) != "text") {
+                return Err(invalid(format!("{name} conflicts with another response format: send only one")));
+            }
+            options.response_format = Some(format);
+        }
+        let switches = [
+            ("reasoning", self.reasoning),
+            ("think", self.think),
+            ("thinking", self.thinking),
+            ("enable_thinking", self.enable_thinking),
+        ];
+        for (name, json) in switches {
+            let effort = json.map(|json| effort(name, json)).transpose()?.flatten();
+            options.reasoning_effort = options.reasoning_effort.take().or(effort);
+        }
+        Ok(())
+    }
+
+    /// Returns what `reasoning_format` says, in llama.cpp's or Groq's words, about separating reasoning from the text.
+    pub(super) fn separates_reasoning(&self) -> Result<Option<bool>, Fault> {
+        match self.reasoning_format.as_deref() {
+            None => Ok(None),
+            Some("none" | "raw") => Ok(Some(false)),
+            Some("separate" | "auto" | "deepseek" | "parsed" | "hidden") => Ok(Some(true)),
+            Some(other) => {
+                let other = excerpt(other);
+                Err(invalid(format!("reasoning_format {other:?} is not supported: use separate or none")))
+            }
+        }
+    }
+
+    /// Returns each requested format as a `response_format`, with the name of its field.
+    fn formats(&self) -> Result<Vec<(&'static str, Box<RawValue>)>, Fault> {
+        const STRUCTURED: &str = "structured_outputs";
+        let structured = self.structured_outputs.map(|json| object(STRUCTURED, STRUCTURED_FIELDS, json));
+        let StructuredOutputs { json, choice, json_object } = structured.transpose()?.unwrap_or_default();
+        let raw = |format: Format<'_>| to_raw_value(&format).expect("it was JSON");
+        let mut formats = Vec::new();
+        for (name, schema) in
+            [("json_schema", self.json_schema), ("guided_json", self.guided_json), (STRUCTURED, json)]
+        {
+            let Some(schema) = schema else { continue };
+            // vLLM also takes a schema as a string, which is all that gRPC's parameters can carry.
+            let unquoted = serde_json::from_str::<String>(schema.get()).ok().map(RawValue::from_string);
+            let unquoted =
+                unquoted.transpose().map_err(|error| invalid(format!("{name} is not JSON: {error}")))?;
+            formats.push((name, raw(Format::JsonObject { schema: unquoted.as_deref().or(Some(schema)) })));
+        }
+        for (name, choices) in [("guided_choice", self.guided_choice), (STRUCTURED, choice)] {
+            formats.extend(choices.map(|choices| (name, raw(Format::Choice { choices }))));
+        }
+        if json_object == Some(true) {
+            formats.push((STRUCTURED, raw(Format::JsonObject { schema: None })));
+        }
+        Ok(formats)
+    }
+}
+
+/// Returns the `reasoning_effort` that a flag, a level or an object stands for.
+fn effort(name: &str, json: &RawValue) -> Result<Option<String>, Fault> {
+    let of_flag = |is_on: bool| if is_on { "default" } else { "none" }.to_owned();
+    if let Ok(is_on) = serde_json::from_str(json.get()) {
+        return Ok(Some(of_flag(is_on)));
+    }
+    if let Ok(level) = serde_json::from_str(json.get()) {
+        return Ok(Some(level));
+    }
+    if !json.get().starts_with('{') {
+        return Err(invalid(format!("{name} must be true, false, a level such as \"high\", or an object")));
+    }
+    let Reasoning { effort, enabled, kind } = object(name, BUDGET_FIELDS, json)?;
+    Ok(match enabled.or_else(|| kind.map(|kind| kind != "disabled")) {
+        Some(false) => Some(of_flag(false)),
+        is_on => effort.or_else(|| is_on.map(of_flag)),
+    })
+}
+
+/// Reads the object in the field `name`, whose members `table` checks.
+fn object<'a, T: Deserialize<'a>>(name: &str, table: &[Field], json: &'a RawValue) -> Result<T, Fault> {
+    let value =
+        serde_json::from_str(json.get()).map_err(|error| invalid(format!("{name} is invalid: {error}")))?;
+    check(&[table], json.get().as_bytes())
+        .map_err(|fault| invalid(format!("in {name}, {}", fault.message)))?;
+    Ok(value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(json: &str) -> Result<GenerationOptions, String> {
+        GenerationOptions::read(&[], json.as_bytes(), true).map_err(|fault| fault.message)
+    }
+
+    #[test]
+    fn schemas_and_choices_become_a_response_format() {
+        let schema = r#"{"type":"json_object","schema":{"const":7}}"#;
+        let choice = r#"{"type":"choice","choices":["a"]}"#;
+        for (json, expected) in [
+            (r#"{"json_schema": {"const":7}, "response_format": {"type": "text"}}"#, schema),
+            (r#"{"guided_json": "{\"const\":7}"}"#, schema),
+            (r#"{"structured_outputs": {"json": {"const":7}, "regex": null}}"#, schema),
+            (r#"{"structured_outputs": {"json_object": true}}"#, r#"{"type":"json_object"}"#),
+            (r#"{"structured_outputs": {"choice": ["a"]}}"#, choice),
+            (r#"{"guided_choice": ["a"]}"#, choice),
+        ] {
+            assert_eq!(read(json).unwrap().response_format.unwrap().get(), expected, "{json}");
+        }
+    }
+
+    #[test]
+    fn every_switch_for_reasoning_becomes_an_effort() {
+        for (json, expected) in [
+            (r#"{"think": true}"#, Some("default")),
+            (r#"{"think": "low"}"#, Some("low")),
+            (r#"{"think": true, "reasoning_effort": "high"}"#, Some("high")),
+            (r#"{"enable_thinking": false}"#, Some("none")),
+            (r#"{"thinking": {"type": "disabled"}}"#, Some("none")),
+            (r#"{"reasoning": {"effort": "low", "enabled": true}}"#, Some("low")),
+            (r#"{"reasoning": {"summary": "auto"}}"#, None),
+        ] {
+            assert_eq!(read(json).unwrap().reasoning_effort.as_deref(), expected, "{json}");
+        }
+        assert!(read("{}").unwrap().separates_reasoning);
+        assert!(!read(r#"{"reasoning_format": "none"}"#).unwrap().separates_reasoning);
+    }
+
+    #[test]
+    fn what_has_no_equivalent_is_rejected_by_name() {
+        for (json, start) in [
+            (r#"{"structured_outputs": {"regex": "a+"}}"#, "in structured_outputs, regex is not supported"),
+            (r#"{"reasoning": {"max_tokens": 9}}"#, "in reasoning, max_tokens is not supported"),
+            (r#"{"json_schema": {}, "response_format": {"type": "json_object"}}"#, "json_schema conflicts"),
+            (r#"{"guided_json": "{"}"#, "guided_json is not JSON"),
+            (r#"{"think": 1}"#, "think must be"),
+            (r#"{"reasoning_format": "deepseek-legacy"}"#, "reasoning_format"),
+            (r#"{"grammar": "root ::= \"a\""}"#, "grammar is not supported"),
+        ] {
+            let message = read(json).unwrap_err();
+            assert!(message.starts_with(start), "{message}");
+        }
+    }
+}
