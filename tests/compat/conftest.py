@@ -1,7 +1,14 @@
 """One cluster for all tests. Half way through them a node is killed, under load, and nobody may notice."""
 
+import os
+
 import pytest
 from cluster import CompatCluster
+from harness import Member
+from harness.scripted import scripted_gguf
+
+# The clients neither download anything nor report to anyone. They read these when they are imported.
+os.environ |= {"LITELLM_LOCAL_MODEL_COST_MAP": "True", "LANGSMITH_TRACING": "false", "HF_HUB_OFFLINE": "1"}
 
 
 @pytest.fixture(scope="session")
@@ -9,6 +16,21 @@ def cluster(tmp_path_factory):
     with CompatCluster(tmp_path_factory.mktemp("cluster")) as cluster:
         cluster.start()
         yield cluster
+
+
+@pytest.fixture(scope="module")
+def scripted(request, tmp_path_factory):
+    """A member, at `scripted.http`, that serves the test file's `SCRIPTED`: the arguments of `scripted_gguf` by model name.
+
+    The file's `SETTINGS`, if it has any, are further environment variables.
+    """
+    home, models = tmp_path_factory.mktemp("scripted"), tmp_path_factory.mktemp("models")
+    for name, arguments in request.module.SCRIPTED.items():
+        scripted_gguf(models / f"{name}.gguf", **arguments)
+    settings = {"LINESIDE__NODE__TRIAL": "false"} | getattr(request.module, "SETTINGS", {})
+    with Member(home, models=models, settings=settings) as member:
+        member.wait_for_models(request.module.SCRIPTED)
+        yield member
 
 
 def pytest_collection_modifyitems(items):

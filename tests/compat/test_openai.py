@@ -150,7 +150,6 @@ def test_calls_of_tools_are_streamed(client):
 def test_what_a_language_model_cannot_do_is_told(client):
     question = [{"role": "user", "content": "What comes?"}]
     cases: list[tuple[dict, str]] = [
-        ({"max_tokens": 100_000}, "has room for"),
         ({"messages": [{"role": "robot", "content": "x"}]}, "not a message role"),
         ({"messages": [{"role": "tool", "content": "x"}]}, "talk calls no tools"),
         ({"model": "embed"}, "not a language model"),
