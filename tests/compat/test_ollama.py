@@ -1,17 +1,33 @@
 """The ollama package, as the front ends for Ollama use it."""
 
 import json
+import re
 
 import ollama
 import pytest
+from harness import ROOT
+from harness.scripted import CHATML
 
 ALPHABET = "abcdefghijklmnopqrstuvwxyz"
 QUESTION = [{"role": "user", "content": "What comes?"}]
+# Qwen's way to turn reasoning off.
+THINKS = CHATML + "{% if add_generation_prompt and enable_thinking is false %}<think></think>{% endif %}"
+SHORT = {"llama.context_length": 256}
+SCRIPTED = {
+    "thinker": {"says": ["<think>", "Hm", "!", "</think>", "Yes"], "template": THINKS},
+    "short": {"says": ["Y", "es"], **SHORT},
+    "endless": {"says": ["la", "la"], **SHORT},
+}
 
 
 @pytest.fixture
 def client(http):
     return ollama.Client(host=f"http://{http}")
+
+
+@pytest.fixture
+def local(scripted):
+    return ollama.Client(host=f"http://{scripted.http}")
 
 
 def test_the_models_of_the_cluster_are_listed(client):
@@ -77,9 +93,89 @@ def test_texts_become_vectors(client):
         ({"think": True}, "thinking"),
         ({"messages": [QUESTION[0] | {"images": [b"jpeg"]}]}, "images"),
         ({"options": {"temperature": -1}}, "temperature"),
+        ({"options": {"mirostat": 2}}, "mirostat"),
+        ({"options": {"typical_p": 0.5}}, "typical_p"),
+        ({"messages": [], "keep_alive": 0}, "lineside models unload talk"),
     ],
 )
 def test_what_is_not_served_is_refused_in_words(client, options, words):
     with pytest.raises(ollama.ResponseError, match=words) as refused:
         client.chat(**{"model": "talk", "messages": QUESTION} | options)
     assert refused.value.status_code == 400
+
+
+@pytest.mark.parametrize(
+    "table, model",
+    [
+        ("CHAT_FIELDS", ollama._types.ChatRequest),
+        ("GENERATE_FIELDS", ollama._types.GenerateRequest),
+        ("MESSAGE_FIELDS", ollama.Message),
+        ("OPTION_FIELDS", ollama.Options),
+    ],
+)
+def test_the_tables_have_every_field_of_the_client(table, model):
+    source = (ROOT / "gateway/api/src/ollama/fields.rs").read_text()
+    shared = dict(re.findall(r'const (\w+): Field =\s*Field::\w+\(\s*"(\w+)"', source))
+    rows = source.split(f"pub const {table}")[1].split("\n];")[0]
+    names = {*re.findall(r'Field::\w+\(\s*"(\w+)"', rows), *map(shared.get, re.findall(r"\n    (\w+),", rows))}
+    assert set(model.model_fields) <= names
+
+
+def test_reasoning_is_returned_as_thinking(local):
+    assert local.show("thinker").capabilities == ["completion", "thinking"]
+    for think, thinking in [(None, "Hm!"), (True, "Hm!"), ("low", "Hm!"), (False, None)]:
+        message = local.chat("thinker", messages=QUESTION, think=think).message
+        assert (message.thinking, message.content) == (thinking, "Yes")
+        answer = local.generate("thinker", prompt="?", think=think)
+        assert (answer.thinking, answer.response) == (thinking, "Yes")
+    parts = [part.message for part in local.chat("thinker", messages=QUESTION, stream=True)]
+    assert [(part.thinking, part.content) for part in parts] == [("Hm", ""), ("!", ""), (None, "Yes"), (None, "")]
+    assert local.generate("thinker", prompt="?", raw=True).response == "<think>Hm!</think>Yes"
+
+
+def test_the_defaults_of_front_ends_are_accepted(scripted):
+    options = {"num_ctx": 2048.0, "num_predict": 1e6, "top_k": 40.0, "seed": -1, "mirostat": 0, "mirostat_tau": 5.0}
+    options |= {"tfs_z": 1.0, "typical_p": None, "repeat_last_n": 64.0, "repeat_penalty": 1.1, "presence_penalty": 0}
+    messages = [{"role": "user", "content": "half an emoji: \ud83d", "images": []}]
+    body = {"model": "short:latest", "messages": messages, "tools": [], "format": "", "think": False, "stream": False}
+    response = scripted.post("/api/chat", body | {"options": options | {"stop": []}, "keep_alive": 0})
+    assert response.json()["message"]["content"] == "Yes" and "x-lineside-dropped" not in response.headers
+
+
+def test_num_predict_is_an_upper_bound(local):
+    answer = local.generate("endless", prompt="?", options={"num_predict": 100_000})
+    assert answer.done_reason == "length" and 250 <= answer.prompt_eval_count + answer.eval_count <= 257
+
+
+def test_penalties_and_logprobs_apply(local):
+    options = {"temperature": 0, "num_predict": 2}
+    assert local.generate("endless", prompt="?", options=options).response == "lala"
+    for penalty, is_repeated in [({"repeat_last_n": 0}, True), ({"repeat_last_n": 1}, False)]:
+        sampled = options | {"temperature": 1, "top_k": 0, "seed": 1, "repeat_penalty": 100} | penalty
+        assert (local.generate("endless", prompt="?", options=sampled).response == "lala") == is_repeated
+    whole = local.chat("short", messages=QUESTION, logprobs=True, top_logprobs=2).logprobs
+    assert [(token.token, len(token.top_logprobs)) for token in whole][:2] == [("Y", 2), ("es", 2)]
+    parts = local.chat("short", messages=QUESTION, logprobs=True, top_logprobs=2, stream=True)
+    assert [token.token for part in parts for token in part.logprobs or []] == [token.token for token in whole]
+
+
+def test_what_does_not_fit_the_model_is_dropped_and_reported(scripted):
+    old = [{"role": "user", "content": "x" * 300}, {"role": "assistant", "content": "y" * 300}]
+    tools = [{"type": "function", "function": {"name": "look", "parameters": {"type": "object"}}}]
+    body = {"model": "short", "messages": old + QUESTION, "tools": tools}
+    for stream in [False, True]:
+        response = scripted.post("/api/chat", body | {"stream": stream})
+        assert (response.status, response.headers["x-lineside-dropped"]) == (200, "tools, messages=2")
+    rejected = scripted.post("/api/chat", body | {"truncate": False})
+    assert rejected.status == 400 and "context" in rejected.json()["error"]
+
+
+def test_a_last_message_of_the_assistant_is_continued(local):
+    assert local.chat("short", messages=[*QUESTION, {"role": "assistant", "content": "Y"}]).message.content == "es"
+
+
+def test_the_context_length_is_listed(scripted, local):
+    assert {model.model: model.context_length for model in local.ps().models}["short:latest"] == 256
+    shown = scripted.fetch("/v1/models/short:latest").json()
+    assert shown in scripted.fetch("/v1/models").json()["data"]
+    assert shown["max_model_len"] == shown["context_length"] == shown["meta"]["n_ctx"] == 256

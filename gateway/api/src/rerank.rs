@@ -10,7 +10,7 @@ use lineside_gateway_core::{
     auth::Permission,
     body::Reservation,
     errors::Rejection,
-    inference::{Inference, InferenceError, TaskBody, TaskInput, TaskRoute},
+    inference::{Inference, InferenceError, TaskBody, TaskInput, TaskRoute, split_tag},
     request_context::RequestContext,
     response::HttpResponse,
     route::RerankApi,
@@ -70,7 +70,8 @@ impl RerankRequest {
     ) -> Result<TaskBody, InferenceError> {
         let Self { api, version, document, count, returned, local_only, .. } = self;
         let inference = inference.local_only(local_only);
-        let model = inference.task_model(model, version.as_deref(), TaskRoute::Rerank)?;
+        let (model, tag) = split_tag(model);
+        let model = inference.task_model(model, version.as_deref().or(tag), TaskRoute::Rerank)?;
         // These outlive the call, with which `room` ends.
         let returned_bytes = returned.iter().map(String::len).sum();
         let returned_room = inference.shared().bodies.reserve(returned_bytes)?;

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use super::{named, read};
+use super::read;
 use crate::openai::{EmbedOptions, Vectors};
 
 #[derive(Deserialize)]
@@ -63,7 +63,7 @@ pub(super) async fn embed(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, 
     let input = body.slice_ref(input.get().as_bytes());
     let options = EmbedOptions { dimensions, truncate, prompt: None };
     let inference = ctx.inference()?.local_only(local_only);
-    let vectors = Vectors::of(inference, room, named(&model), input, options).await?;
+    let vectors = Vectors::of(inference, room, (&model, None), input, options).await?;
     let (embeddings, tokens) = vectors.numbers()?;
     let total_duration = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
     let answer =
@@ -79,7 +79,7 @@ pub(super) async fn embed_one(ctx: &mut RequestContext<'_>) -> Result<HttpRespon
     }
     let input = body.slice_ref(prompt.get().as_bytes());
     let inference = ctx.inference()?.local_only(local_only);
-    let vectors = Vectors::of(inference, room, named(&model), input, EmbedOptions::default()).await?;
+    let vectors = Vectors::of(inference, room, (&model, None), input, EmbedOptions::default()).await?;
     let embedding = vectors.numbers()?.0.pop().unwrap_or_default();
     vectors.answer(&Embedding { embedding })
 }

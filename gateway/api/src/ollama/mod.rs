@@ -3,8 +3,10 @@
 //! Models are those of the cluster. What changes models there (pull, create, delete) is not served: `lineside models` does it.
 
 mod embeddings;
+mod fields;
 mod generation;
 mod models;
+mod request;
 mod response;
 
 use std::borrow::Cow;
@@ -15,7 +17,9 @@ use lineside_gateway_core::{
 };
 
 pub use embeddings::{Embedding, Embeddings};
+pub use fields::{CHAT_FIELDS, GENERATE_FIELDS, MESSAGE_FIELDS, OPTION_FIELDS};
 pub use models::{Models, Show, Version};
+use response::Form;
 pub use response::Part;
 
 pub async fn answer(ctx: &mut RequestContext<'_>, action: OllamaAction) -> Result<HttpResponse, Rejection> {
@@ -31,22 +35,14 @@ pub async fn answer(ctx: &mut RequestContext<'_>, action: OllamaAction) -> Resul
         ctx.may(permission, None)?;
     }
     match action {
-        OllamaAction::Chat => generation::chat(ctx).await,
-        OllamaAction::Generate => generation::generate(ctx).await,
+        OllamaAction::Chat => generation::answer(ctx, Form::Messages).await,
+        OllamaAction::Generate => generation::answer(ctx, Form::Prompt).await,
         OllamaAction::Embed => embeddings::embed(ctx).await,
         OllamaAction::EmbedOne => embeddings::embed_one(ctx).await,
-        OllamaAction::Tags | OllamaAction::Running => Ok(models::list(ctx)),
+        OllamaAction::Tags => Ok(models::list(ctx, false)),
+        OllamaAction::Running => Ok(models::list(ctx, true)),
         OllamaAction::Show => models::show(ctx).await,
         OllamaAction::Version => Ok(models::version()),
-    }
-}
-
-/// The model and the version that a name means there: `smollm2`, `smollm2:latest` and `smollm2:2`.
-fn named(name: &str) -> (&str, Option<&str>) {
-    match name.rsplit_once(':') {
-        Some((model, "latest")) => (model, None),
-        Some((model, version)) if version.parse::<u64>().is_ok() => (model, Some(version)),
-        _ => (name, None),
     }
 }
 
@@ -65,17 +61,3 @@ fn read<'a, T: serde::Deserialize<'a>>(body: &'a [u8]) -> Result<T, lineside_wir
 
 /// A text that a request need not have.
 type Text<'a> = Option<Cow<'a, str>>;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_tag_is_a_version_or_says_nothing() {
-        assert_eq!(named("smollm2"), ("smollm2", None));
-        assert_eq!(named("smollm2:latest"), ("smollm2", None));
-        assert_eq!(named("smollm2:2"), ("smollm2", Some("2")));
-        // No model has such a name: the error shows it as it was sent.
-        assert_eq!(named("smollm2:135m"), ("smollm2:135m", None));
-    }
-}

@@ -1,25 +1,32 @@
 //! `GET /api/tags`, `/api/ps` and `/api/version`, and `POST /api/show`: what there is.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::collections::BTreeMap;
 
 use http::StatusCode;
 use lineside_gateway_core::{
     auth::Permission,
     errors::{Rejection, invalid},
+    inference::split_tag,
     models,
     request_context::RequestContext,
     response::HttpResponse,
     rfc3339,
 };
-use lineside_wire::{ModelInfo, Task};
+use lineside_wire::{ModelInfo, ModelState, Task};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Text, named, read};
+use super::{Text, read};
 use crate::openai;
 
 /// The version of Ollama whose interface this is: programs look whether it is new enough for them.
-const VERSION: &str = "0.12.0";
+const VERSION: &str = "0.12.11";
+
+/// The `expires_at` of a loaded model. Ollama's command shows a time more than 20 years ahead as "Forever".
+const NEVER: &str = "2200-01-01T00:00:00Z";
+
+/// The execution providers that keep a model in a GPU's memory.
+const GPU_PROVIDERS: [&str; 2] = ["cuda", "tensorrt"];
 
 /// What `/api/tags` and `/api/ps` answer.
 #[derive(Serialize, JsonSchema)]
@@ -38,9 +45,23 @@ struct Model {
     modified_at: String,
     /// Bytes of its files.
     size: u64,
-    /// SHA-256 of its files.
+    /// SHA-256 of its files; zeros for a model at an upstream.
     digest: String,
     details: Details,
+    #[serde(flatten)]
+    loaded: Option<Loaded>,
+}
+
+/// What only `/api/ps` tells of a model.
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct Loaded {
+    /// Far in the future: no request's `keep_alive` unloads a model.
+    expires_at: &'static str,
+    /// The same as `size` on a GPU, else 0.
+    size_vram: u64,
+    /// In tokens; 0 if it is not known.
+    context_length: u32,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -93,9 +114,11 @@ struct ShowRequest<'a> {
 /// What a model can be used for by these clients; models of tensors are not for them.
 fn capabilities(model: &ModelInfo) -> Vec<&'static str> {
     let text = model.engine.as_ref().and_then(|engine| engine.text);
-    let embeds = model.tasks.contains(&Task::Embed);
+    // A model behind OpenAI's protocol is described as both, and `ollama run` would then embed the prompt.
+    let embeds = model.tasks.contains(&Task::Embed) && text.is_none();
     let calls_tools = text.is_some_and(|text| text.calls_tools);
-    [(text.is_some(), "completion"), (calls_tools, "tools"), (embeds, "embedding")]
+    let reasons = text.is_some_and(|text| text.reasons);
+    [(text.is_some(), "completion"), (calls_tools, "tools"), (reasons, "thinking"), (embeds, "embedding")]
         .into_iter()
         .filter_map(|(can, name)| can.then_some(name))
         .collect()
@@ -105,10 +128,12 @@ fn modified_at() -> String {
     rfc3339::text(openai::since() * 1000)
 }
 
-pub(super) fn list(ctx: &RequestContext<'_>) -> HttpResponse {
+/// Lists the models that take requests, or of those only the loaded ones.
+pub(super) fn list(ctx: &RequestContext<'_>, only_loaded: bool) -> HttpResponse {
     let models = ctx.gateway.models();
     let seen = models.iter().filter(|model| {
         models::takes_requests(model)
+            && (!only_loaded || model.state == ModelState::Ready)
             && !capabilities(model).is_empty()
             && ctx.may(Permission::Models, Some(model.name.as_str())).is_ok()
     });
@@ -117,13 +142,22 @@ pub(super) fn list(ctx: &RequestContext<'_>) -> HttpResponse {
     let row = |model: &ModelInfo| {
         let name = format!("{}:latest", model.name);
         let engine = model.engine.as_deref();
+        let size = engine.map_or(0, |engine| engine.file_bytes);
+        let digest = engine.map(|engine| engine.sha256.clone()).filter(|digest| !digest.is_empty());
+        let is_on_gpu = engine.is_some_and(|engine| GPU_PROVIDERS.contains(&engine.provider.as_str()));
         Model {
             model: name.clone(),
             name,
             modified_at: modified_at(),
-            size: engine.map_or(0, |engine| engine.file_bytes),
-            digest: engine.map(|engine| engine.sha256.clone()).unwrap_or_default(),
+            size,
+            // Ollama's command crashes on a digest of fewer than 12 digits.
+            digest: digest.unwrap_or_else(|| "0".repeat(64)),
             details: DETAILS,
+            loaded: only_loaded.then(|| Loaded {
+                expires_at: NEVER,
+                size_vram: if is_on_gpu { size } else { 0 },
+                context_length: openai::context_length(model).unwrap_or(0),
+            }),
         }
     };
     HttpResponse::json(StatusCode::OK, &Models { models: newest.into_values().map(row).collect() })
@@ -132,15 +166,15 @@ pub(super) fn list(ctx: &RequestContext<'_>) -> HttpResponse {
 pub(super) async fn show(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     let (body, _room) = ctx.json().await?;
     let ShowRequest { model, name } = read(&body)?;
-    let called: Cow<'_, str> = model.or(name).ok_or_else(|| invalid("model is missing"))?;
-    let (name, version) = named(&called);
+    // Ollama's command sends both, and one of them empty.
+    let called = [model, name].into_iter().flatten().find(|name| !name.is_empty());
+    let called = called.ok_or_else(|| invalid("model is missing"))?;
+    let (name, version) = split_tag(&called);
     ctx.may(Permission::Models, Some(name))?;
     let models = ctx.gateway.models();
     let model = models::find(&models, name, version)?;
-    let context = model.engine.as_ref().and_then(|engine| engine.text).map(|text| text.context);
-    // Most upstreams do not report it.
-    let context = context.filter(|tokens| *tokens > 0);
-    let context = context.map(|tokens| ("onnx.context_length", ModelFact::Number(tokens)));
+    let context =
+        openai::context_length(model).map(|tokens| ("onnx.context_length", ModelFact::Number(tokens)));
     let show = Show {
         modified_at: modified_at(),
         details: DETAILS,

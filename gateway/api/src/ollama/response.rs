@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lineside_wire::{FinishReason, GeneratedEnd, ToolCall};
+use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, TokenLogprob, ToolCall};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::value::RawValue;
@@ -20,6 +20,12 @@ pub struct Part<'a> {
     /// In answers to prompts.
     #[serde(skip_serializing_if = "Option::is_none")]
     response: Option<&'a str>,
+    /// The model's reasoning, in answers to prompts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    thinking: Option<&'a str>,
+    /// Of each token, if `logprobs` was set.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    logprobs: Vec<Logprobs<'a>>,
     /// Whether it is the last part.
     done: bool,
     #[serde(flatten)]
@@ -32,6 +38,9 @@ struct Message<'a> {
     #[schemars(extend("const" = "assistant"))]
     role: &'static str,
     content: &'a str,
+    /// The model's reasoning.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    thinking: Option<&'a str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tool_calls: Vec<CalledTool<'a>>,
 }
@@ -57,6 +66,61 @@ impl<'a> CalledTool<'a> {
     fn new(ToolCall { name, arguments, .. }: &'a ToolCall) -> Option<Self> {
         let arguments = serde_json::from_str(arguments).ok()?;
         Some(Self { function: CalledFunction { name, arguments } })
+    }
+}
+
+/// A generated token, and the most likely ones in its place.
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct Logprobs<'a> {
+    #[serde(flatten)]
+    chosen: Logprob<'a>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    top_logprobs: Vec<Logprob<'a>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct Logprob<'a> {
+    token: &'a str,
+    logprob: f32,
+    bytes: &'a [u8],
+}
+
+impl<'a> Logprobs<'a> {
+    fn of(item: &'a GeneratedItem) -> Option<Self> {
+        let mut tokens = item.logprobs.iter().map(|TokenLogprob { text, bytes, logprob, .. }| Logprob {
+            token: text,
+            // JSON has no infinity.
+            logprob: logprob.max(f32::MIN),
+            bytes: if bytes.is_empty() { text.as_bytes() } else { bytes },
+        });
+        Some(Self { chosen: tokens.next()?, top_logprobs: tokens.collect() })
+    }
+}
+
+/// What the model generated for one part.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Content<'a> {
+    pub(super) text: &'a str,
+    pub(super) thinking: &'a str,
+    pub(super) tool_calls: &'a [ToolCall],
+    /// For their log probabilities.
+    pub(super) tokens: &'a [GeneratedItem],
+}
+
+impl<'a> Content<'a> {
+    /// Returns `None` for an item that has nothing for the client.
+    pub(super) fn of(item: &'a GeneratedItem) -> Option<Self> {
+        let GeneratedItem { text, reasoning, tool_calls, logprobs, .. } = item;
+        let is_empty =
+            text.is_empty() && reasoning.is_empty() && tool_calls.is_empty() && logprobs.is_empty();
+        (!is_empty).then_some(Self {
+            text,
+            thinking: reasoning,
+            tool_calls,
+            tokens: std::slice::from_ref(item),
+        })
     }
 }
 
@@ -92,7 +156,7 @@ pub(super) enum Form {
 
 impl End {
     /// Of a request that only wanted the model to be there: here it always is.
-    pub(super) fn nothing() -> Self {
+    pub(super) fn loaded() -> Self {
         Self { done_reason: "load", ..Self::default() }
     }
 
@@ -118,12 +182,14 @@ impl<'a> Part<'a> {
         form: Form,
         model: &'a str,
         at: u64,
-        (text, tool_calls): (&'a str, &'a [ToolCall]),
+        Content { text, thinking, tool_calls, tokens }: Content<'a>,
         end: Option<End>,
     ) -> Self {
+        let thinking = (!thinking.is_empty()).then_some(thinking);
         let message = (form == Form::Messages).then(|| Message {
             role: "assistant",
             content: text,
+            thinking,
             tool_calls: tool_calls.iter().filter_map(CalledTool::new).collect(),
         });
         let response = (form == Form::Prompt).then_some(text);
@@ -132,6 +198,8 @@ impl<'a> Part<'a> {
             created_at: lineside_gateway_core::rfc3339::text(at),
             message,
             response,
+            thinking: thinking.filter(|_| form == Form::Prompt),
+            logprobs: tokens.iter().filter_map(Logprobs::of).collect(),
             done: end.is_some(),
             end,
         }
@@ -151,13 +219,19 @@ mod tests {
     #[test]
     fn parts_have_the_members_that_clients_look_for() {
         let read = |part: &Part<'_>| serde_json::from_slice::<Value>(&part.json()).unwrap();
-        let part = Part::new(Form::Messages, "talk", 0, ("weld", &[]), None);
+        let part = Part::new(Form::Messages, "talk", 0, Content { text: "weld", ..Content::default() }, None);
         let expected = json!({"model": "talk", "created_at": "1970-01-01T00:00:00.000Z", "done": false,
             "message": {"role": "assistant", "content": "weld"}});
         assert_eq!(read(&part), expected);
         let call =
             ToolCall { id: String::new(), name: "look".to_owned(), arguments: r#"{"at": "lid"}"#.to_owned() };
-        let part = Part::new(Form::Messages, "talk", 0, ("", std::slice::from_ref(&call)), None);
+        let part = Part::new(
+            Form::Messages,
+            "talk",
+            0,
+            Content { tool_calls: std::slice::from_ref(&call), ..Content::default() },
+            None,
+        );
         let expected = json!([{"function": {"name": "look", "arguments": {"at": "lid"}}}]);
         assert_eq!(read(&part)["message"]["tool_calls"], expected);
         let end = GeneratedEnd {
@@ -167,7 +241,7 @@ mod tests {
             completion_tokens: 7,
         };
         let end = End::of(end, Duration::from_nanos(300), Duration::from_nanos(1000));
-        let last = read(&Part::new(Form::Prompt, "talk", 0, ("", &[]), Some(end)));
+        let last = read(&Part::new(Form::Prompt, "talk", 0, Content::default(), Some(end)));
         assert_eq!((&last["response"], &last["done"]), (&json!(""), &json!(true)));
         let told =
             ["done_reason", "prompt_eval_count", "eval_count", "prompt_eval_duration", "eval_duration"];

@@ -8,7 +8,7 @@ use lineside_gateway_core::{
     body::Reservation,
     encoding,
     errors::{Rejection, invalid},
-    inference::{Inference, InferenceError, TaskBody, TaskInput, TaskResponse, TaskRoute},
+    inference::{Inference, InferenceError, TaskBody, TaskInput, TaskResponse, TaskRoute, split_tag},
     request_context::RequestContext,
     response::HttpResponse,
     worker_pool,
@@ -148,7 +148,8 @@ impl Vectors {
         options: EmbedOptions,
     ) -> Result<Self, InferenceError> {
         let parameters = options.parameters()?;
-        let model = inference.task_model(name, version, TaskRoute::Embed)?;
+        let (name, tag) = split_tag(name);
+        let model = inference.task_model(name, version.or(tag), TaskRoute::Embed)?;
         room.grow(input.len().saturating_mul(input::GROWTH))?;
         let (input, room) =
             worker_pool::run(input.len(), move || (input::read(&String::from_utf8_lossy(&input)), room))

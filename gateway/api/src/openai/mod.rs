@@ -6,6 +6,7 @@ mod completions;
 mod embeddings;
 mod errors;
 mod input;
+mod responses;
 
 use std::{
     collections::BTreeSet,
@@ -15,16 +16,21 @@ use std::{
 
 use http::StatusCode;
 use lineside_gateway_core::{
-    auth::Permission, errors::Rejection, models, request_context::RequestContext, response::HttpResponse,
+    auth::Permission, errors::Rejection, inference::split_tag, models, request_context::RequestContext,
+    response::HttpResponse,
 };
+use lineside_wire::ModelInfo;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-pub use completions::{ChatCompletion, Completion, chat, complete};
+pub use completions::{
+    CHAT_FIELDS, COMPLETION_FIELDS, ChatCompletion, Completion, CompletionRequest, chat, complete,
+};
 pub(crate) use embeddings::{EmbedOptions, Vectors};
 pub use embeddings::{Embeddings, EmbeddingsRequest, embeddings};
 pub use errors::{Body as ErrorBody, error_body, is_ours};
 pub use input::ITEMS_MAX;
+pub use responses::{RESPONSES_FIELDS, ResponsesRequest, respond};
 
 /// What `/v1/models` answers.
 #[derive(Serialize, JsonSchema)]
@@ -47,12 +53,43 @@ pub struct Model<'a> {
     created: u64,
     #[schemars(extend("const" = "lineside"))]
     owned_by: &'static str,
+    #[serde(flatten)]
+    context: Option<Context>,
+}
+
+/// A language model's context length in tokens, under each name that clients read.
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct Context {
+    /// The context length in tokens, as vLLM calls it.
+    max_model_len: u32,
+    /// The same, as `OpenRouter` calls it.
+    context_length: u32,
+    meta: Meta,
+}
+
+/// The context length, as llama.cpp gives it.
+#[derive(Serialize, JsonSchema)]
+#[schemars(inline)]
+struct Meta {
+    n_ctx: u32,
+    n_ctx_train: u32,
 }
 
 impl<'a> Model<'a> {
-    fn named(id: &'a str) -> Self {
-        Self { id, object: "model", created: since(), owned_by: "lineside" }
+    fn of(model: &'a ModelInfo) -> Self {
+        let context = context_length(model).map(|tokens| Context {
+            max_model_len: tokens,
+            context_length: tokens,
+            meta: Meta { n_ctx: tokens, n_ctx_train: tokens },
+        });
+        Self { id: model.name.as_str(), object: "model", created: since(), owned_by: "lineside", context }
     }
+}
+
+/// Returns a language model's context length in tokens, which most upstreams do not report.
+pub(crate) fn context_length(model: &ModelInfo) -> Option<u32> {
+    Some(model.engine.as_ref()?.text?.context).filter(|tokens| *tokens > 0)
 }
 
 /// Since when this process has told of models, in seconds since 1970. Clients want a time that stays the same; when a
@@ -67,12 +104,14 @@ pub fn models(ctx: &RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     let models = ctx.gateway.models();
     let names: BTreeSet<_> = models.iter().map(|model| model.name.as_str()).collect();
     let seen = names.into_iter().filter(|name| ctx.may(Permission::Models, Some(name)).is_ok());
-    Ok(HttpResponse::json(StatusCode::OK, &Models { object: "list", data: seen.map(Model::named).collect() }))
+    let data = seen.filter_map(|name| models::find(&models, name, None).ok()).map(Model::of).collect();
+    Ok(HttpResponse::json(StatusCode::OK, &Models { object: "list", data }))
 }
 
 /// `GET /v1/models/{model}`.
 pub fn model(ctx: &RequestContext<'_>, name: &str) -> Result<HttpResponse, Rejection> {
+    let (name, version) = split_tag(name);
+    ctx.may(Permission::Models, Some(name))?;
     let models = ctx.gateway.models();
-    let model = models::find(&models, name, None)?;
-    Ok(HttpResponse::json(StatusCode::OK, &Model::named(model.name.as_str())))
+    Ok(HttpResponse::json(StatusCode::OK, &Model::of(models::find(&models, name, version)?)))
 }

@@ -42,7 +42,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     list(OllamaAction::Tags, "ollama_tags", "ollamaTags", &["/api/tags"])
         .says("List language and embedding models", "Each model is listed once, with the tag `latest`."),
     list(OllamaAction::Running, "ollama_ps", "ollamaRunning", &["/api/ps"])
-        .says("List loaded models", "Every model that is served counts as loaded."),
+        .says("List loaded models", "With the context length of each."),
     Operation::post(
         Endpoint::Ollama(OllamaAction::Show),
         "ollama_show",

@@ -8,14 +8,21 @@ pub(super) fn schemas() -> Value {
     let model = || text("The model's name; a tag after a colon is its version, or `latest`.");
     let options = json!({
         "type": "object",
-        "description": "Generation options: num_predict, temperature, top_k, top_p, repeat_penalty, seed, \
-                        stop.",
+        "description": "Generation options: num_predict, temperature, top_k, top_p, min_p, repeat_penalty, \
+                        repeat_last_n, presence_penalty, frequency_penalty, seed, stop.",
     });
     let format = json!({
         "description": "Structured output: any JSON object, or one that matches a JSON Schema.",
         "anyOf": [{"enum": ["json"]}, {"type": "object"}],
     });
     let stream = json!({"type": "boolean", "default": true, "description": "Whether to stream the response token by token."});
+    let think = json!({
+        "description": "Whether a reasoning model reasons, or its effort. By default it does.",
+        "anyOf": [{"type": "boolean"}, {"type": "string"}],
+    });
+    let logprobs =
+        json!({"type": "boolean", "description": "Whether to return the log probability of each token."});
+    let top_logprobs = json!({"type": "integer", "minimum": 0, "maximum": 20, "description": "Alternatives for each token."});
     let request = |required: &[&str], properties: Value, example: Value| json!({"type": "object", "required": required, "properties": properties, "examples": [example]});
     json!({
         "OllamaChatRequest": request(
@@ -24,6 +31,10 @@ pub(super) fn schemas() -> Value {
                 "model": model(),
                 "messages": {"type": "array", "items": {"type": "object", "required": ["role", "content"]}},
                 "tools": {"type": "array", "items": {"type": "object"}, "description": "Tools that the model may call."},
+                "truncate": {"type": "boolean", "default": true, "description": "Whether the oldest messages are dropped if the context is too short."},
+                "think": think,
+                "logprobs": logprobs,
+                "top_logprobs": top_logprobs,
                 "format": format,
                 "options": options,
                 "stream": stream,
@@ -37,6 +48,9 @@ pub(super) fn schemas() -> Value {
                 "prompt": text("The prompt."),
                 "system": text("The system prompt."),
                 "raw": {"type": "boolean", "description": "Whether to skip the chat template."},
+                "think": think,
+                "logprobs": logprobs,
+                "top_logprobs": top_logprobs,
                 "format": format,
                 "options": options,
                 "stream": stream,

@@ -1,0 +1,309 @@
+//! Decodes the requests of `/api/chat` and `/api/generate` into a prompt and its options. Pure.
+
+use std::borrow::Cow;
+
+use lineside_gateway_core::{
+    bounded::List,
+    errors::invalid,
+    inference::{GenerationOptions, Prompt, Stops, check_fields},
+    lenient,
+};
+use lineside_wire::{Fault, TextModel};
+use serde::Deserialize;
+use serde_json::{
+    json,
+    value::{RawValue, to_raw_value},
+};
+
+use super::{CHAT_FIELDS, GENERATE_FIELDS, MESSAGE_FIELDS, OPTION_FIELDS, Text, read, response::Form};
+
+/// Most messages of a conversation.
+const MESSAGES_MAX: usize = 10_000;
+
+/// A request of either route.
+pub(super) struct Request<'a> {
+    pub(super) common: Common<'a>,
+    /// `None` in a request that only loads or unloads the model.
+    input: Option<Input<'a>>,
+}
+
+/// The fields that both routes have.
+#[derive(Deserialize)]
+pub(super) struct Common<'a> {
+    #[serde(borrow)]
+    pub(super) model: Cow<'a, str>,
+    pub(super) stream: Option<bool>,
+    pub(super) local_only: Option<bool>,
+    #[serde(default, borrow)]
+    options: Option<&'a RawValue>,
+    /// `json`, or a schema.
+    #[serde(default, borrow)]
+    format: Option<&'a RawValue>,
+    #[serde(default, borrow)]
+    think: Option<&'a RawValue>,
+    #[serde(default, borrow)]
+    keep_alive: Option<&'a RawValue>,
+    logprobs: Option<bool>,
+    #[serde(default, deserialize_with = "lenient::whole")]
+    top_logprobs: Option<u8>,
+}
+
+enum Input<'a> {
+    Chat {
+        messages: &'a RawValue,
+        tools: Option<&'a RawValue>,
+        truncates: bool,
+        is_prefilled: bool,
+    },
+    /// A prompt, and the same as messages unless it is `raw`.
+    Generate {
+        prompt: Box<RawValue>,
+        messages: Option<Box<RawValue>>,
+    },
+}
+
+#[derive(Deserialize)]
+struct ChatFields<'a> {
+    #[serde(default, borrow)]
+    messages: Option<&'a RawValue>,
+    #[serde(default, borrow)]
+    tools: Option<&'a RawValue>,
+    truncate: Option<bool>,
+}
+
+#[derive(Deserialize)]
+struct GenerateFields<'a> {
+    #[serde(default, borrow)]
+    prompt: Text<'a>,
+    #[serde(default, borrow)]
+    system: Text<'a>,
+    raw: Option<bool>,
+}
+
+/// The `options` beside those of [`Sampling`](lineside_wire::Sampling).
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Options {
+    /// Zero and less is no limit.
+    #[serde(deserialize_with = "lenient::whole")]
+    num_predict: Option<i64>,
+    repeat_penalty: Option<f32>,
+    #[serde(deserialize_with = "lenient::whole")]
+    repeat_last_n: Option<i64>,
+    presence_penalty: Option<f32>,
+    frequency_penalty: Option<f32>,
+    stop: Option<Stops>,
+    local_only: Option<bool>,
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn read(body: &'a [u8], form: Form) -> Result<Self, Fault> {
+        let common: Common<'_> = read(body)?;
+        if let Some(options) = common.options {
+            check_fields(&[OPTION_FIELDS], options.get().as_bytes())?;
+        }
+        let input = match form {
+            Form::Messages => chat_input(body)?,
+            Form::Prompt => generate_input(body)?,
+        };
+        Ok(Self { common, input })
+    }
+
+    /// Returns the prompt, or `None` if the request has none.
+    pub(super) fn prompt(&self, model: &TextModel) -> Option<Prompt<'_>> {
+        Some(match self.input.as_ref()? {
+            &Input::Chat { messages, tools, .. } => Prompt::Chat { messages, tools },
+            Input::Generate { messages: Some(messages), .. } if model.chats => {
+                Prompt::Chat { messages, tools: None }
+            }
+            Input::Generate { prompt, .. } => Prompt::Text { prompt },
+        })
+    }
+
+    /// Whether it only asks to unload the model, as `ollama stop` does.
+    pub(super) fn unloads(&self) -> bool {
+        // A number of seconds, or a duration such as "0s".
+        let is_zero = |time: &RawValue| {
+            let mut digits = time.get().bytes().filter(u8::is_ascii_digit).peekable();
+            digits.peek().is_some() && digits.all(|digit| digit == b'0')
+        };
+        self.input.is_none() && self.common.keep_alive.is_some_and(is_zero)
+    }
+
+    /// Returns the options for this model. Of one that `has_route`, only the target knows whether it reasons.
+    pub(super) fn options(&self, model: &TextModel, has_route: bool) -> Result<GenerationOptions, Fault> {
+        let Common { options, format, logprobs, top_logprobs, .. } = self.common;
+        let json = options.map_or("{}", RawValue::get).as_bytes();
+        let options: Options = read(json)?;
+        let (truncates, is_prefilled) = match self.input {
+            Some(Input::Chat { truncates, is_prefilled, .. }) => (truncates, is_prefilled),
+            Some(Input::Generate { .. }) | None => (false, false),
+        };
+        let is_current = model.revision > 0;
+        let mut reasoning_effort = self.reasoning_effort(model, has_route)?;
+        // Older nodes know only the template's variable.
+        let disables_thinking = reasoning_effort.take_if(|effort| *effort == "none" && !is_current);
+        Ok(GenerationOptions {
+            max_tokens: options.num_predict.filter(|max| *max > 0),
+            sampling: read(json)?,
+            repeat_penalty: options.repeat_penalty,
+            repeat_last_n: options.repeat_last_n,
+            presence_penalty: options.presence_penalty,
+            frequency_penalty: options.frequency_penalty,
+            stop: options.stop,
+            local_only: options.local_only,
+            response_format: format.map(response_format).transpose()?,
+            logprobs: (logprobs == Some(true)).then(|| top_logprobs.unwrap_or(0)),
+            chat_template_kwargs: disables_thinking.map(|_| raw_json(&json!({"enable_thinking": false}))),
+            reasoning_effort,
+            continue_final_message: (is_prefilled && is_current).then_some(true),
+            separates_reasoning: matches!(self.prompt(model), Some(Prompt::Chat { .. })),
+            may_drop_tools: true,
+            may_drop_messages: truncates,
+            ..GenerationOptions::default()
+        })
+    }
+
+    /// Translates `think`. Without it a model that can reason does, as in Ollama.
+    fn reasoning_effort(&self, model: &TextModel, has_route: bool) -> Result<Option<String>, Fault> {
+        let is_raw = matches!(self.prompt(model), Some(Prompt::Text { .. }));
+        let effort = match self.common.think.map(RawValue::get) {
+            None | Some("\"\"") => return Ok((model.reasons && !is_raw).then(|| "default".to_owned())),
+            Some("false") => "none".to_owned(),
+            Some("true") => "default".to_owned(),
+            Some(level) => serde_json::from_str(level)
+                .map_err(|_| invalid("think must be true, false, or a level such as \"low\" or \"high\""))?,
+        };
+        if effort == "none" {
+            return Ok((!is_raw).then_some(effort));
+        }
+        if !model.reasons && !has_route {
+            // Clients look for these words, and then ask again without `think`.
+            return Err(invalid(format!(
+                "{} does not support thinking: leave out `think`",
+                self.common.model
+            )));
+        }
+        if is_raw {
+            return Err(invalid("think needs the chat template: leave out `think` or `raw`"));
+        }
+        Ok(Some(effort))
+    }
+}
+
+fn chat_input(body: &[u8]) -> Result<Option<Input<'_>>, Fault> {
+    check_fields(&[CHAT_FIELDS], body)?;
+    let ChatFields { messages, tools, truncate } = read(body)?;
+    let Some(messages) = messages else { return Ok(None) };
+    let list: List<&RawValue, MESSAGES_MAX> = read(messages.get().as_bytes())?;
+    if list.0.len() > MESSAGES_MAX {
+        return Err(invalid(format!("there are more than {MESSAGES_MAX} messages: leave out the oldest")));
+    }
+    for message in &list.0 {
+        check_fields(&[MESSAGE_FIELDS], message.get().as_bytes())?;
+    }
+    let truncates = truncate != Some(false);
+    Ok(list.0.last().map(|last| Input::Chat { messages, tools, truncates, is_prefilled: is_prefill(last) }))
+}
+
+/// Whether the last message is the beginning of the response, which llama.cpp and Ollama's usual templates continue.
+fn is_prefill(message: &RawValue) -> bool {
+    #[derive(Deserialize)]
+    struct Message<'a> {
+        #[serde(borrow)]
+        role: Cow<'a, str>,
+        #[serde(borrow)]
+        content: &'a RawValue,
+        tool_calls: Option<Vec<serde::de::IgnoredAny>>,
+    }
+    serde_json::from_str::<Message<'_>>(message.get()).is_ok_and(|message| {
+        message.role == "assistant"
+            && !matches!(message.content.get(), "\"\"" | "null")
+            && message.tool_calls.is_none_or(|calls| calls.is_empty())
+    })
+}
+
+fn generate_input(body: &[u8]) -> Result<Option<Input<'_>>, Fault> {
+    check_fields(&[GENERATE_FIELDS], body)?;
+    let GenerateFields { prompt, system, raw } = read(body)?;
+    let Some(prompt) = prompt.filter(|prompt| !prompt.is_empty()) else { return Ok(None) };
+    let system = system.filter(|system| !system.is_empty());
+    if raw == Some(true) && system.is_some() {
+        return Err(invalid("system needs the chat template: leave out `system` or `raw`"));
+    }
+    let messages = (raw != Some(true)).then(|| {
+        let system = system.map(|text| json!({"role": "system", "content": text}));
+        raw_json(&system.into_iter().chain([json!({"role": "user", "content": prompt})]).collect())
+    });
+    Ok(Some(Input::Generate { prompt: raw_json(&json!(prompt)), messages }))
+}
+
+/// Translates `format` into OpenAI's `response_format`.
+fn response_format(format: &RawValue) -> Result<Box<RawValue>, Fault> {
+    match format.get() {
+        "\"\"" => Ok(raw_json(&json!({"type": "text"}))),
+        "\"json\"" => Ok(raw_json(&json!({"type": "json_object"}))),
+        schema if schema.starts_with('{') => {
+            // As it was written: the order of its properties is that of the response's.
+            let text = format!(r#"{{"type": "json_schema", "json_schema": {{"schema": {schema}}}}}"#);
+            RawValue::from_string(text).map_err(|error| invalid(format!("format: {error}")))
+        }
+        _ => Err(invalid("format must be \"json\" or a JSON schema")),
+    }
+}
+
+fn raw_json(value: &serde_json::Value) -> Box<RawValue> {
+    to_raw_value(value).expect("a value is JSON")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options(body: &str, reasons: bool, has_route: bool) -> Result<GenerationOptions, Fault> {
+        let model = TextModel { chats: true, reasons, revision: 1, ..TextModel::default() };
+        let body = format!(r#"{{"model": "talk", "prompt": "?" {body}}}"#);
+        Request::read(body.as_bytes(), Form::Prompt)?.options(&model, has_route)
+    }
+
+    #[test]
+    fn think_becomes_a_reasoning_effort() {
+        for (think, reasons, has_route, effort) in [
+            ("", true, false, Some("default")),
+            ("", false, true, None),
+            (r#", "raw": true"#, true, false, None),
+            (r#", "think": true"#, false, true, Some("default")),
+            (r#", "think": "low""#, true, false, Some("low")),
+            (r#", "think": false"#, true, false, Some("none")),
+            (r#", "think": false"#, false, true, Some("none")),
+        ] {
+            assert_eq!(
+                options(think, reasons, has_route).unwrap().reasoning_effort.as_deref(),
+                effort,
+                "{think}"
+            );
+        }
+        for (think, reasons) in [
+            (r#", "think": true"#, false),
+            (r#", "think": 1"#, true),
+            (r#", "think": true, "raw": true"#, true),
+        ] {
+            assert!(options(think, reasons, false).unwrap_err().message.contains("think"), "{think}");
+        }
+    }
+
+    #[test]
+    fn only_a_zero_keep_alive_without_a_prompt_unloads() {
+        let unloads = |fields: &str| {
+            let body = format!(r#"{{"model": "talk", {fields}}}"#);
+            Request::read(body.as_bytes(), Form::Prompt).unwrap().unloads()
+        };
+        for zero in ["0", "0.0", r#""0s""#] {
+            assert!(unloads(&format!(r#""keep_alive": {zero}"#)));
+            assert!(!unloads(&format!(r#""keep_alive": {zero}, "prompt": "?""#)));
+        }
+        for other in ["-1", "null", r#""10m0s""#, r#""""#] {
+            assert!(!unloads(&format!(r#""keep_alive": {other}"#)));
+        }
+    }
+}
