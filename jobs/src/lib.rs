@@ -45,4 +45,6 @@ pub use server::{
     SERVER_VARIABLE, ServerConfig, ServerPorts, ServerProgramError, find_server_program, run_server,
 };
 pub use sqlite::{Limits, SqliteStore, changes_since};
-pub use store::{Claim, Ended, JobStore, Later, Notice, Page, Position, StoreError, Ticket, UnixMs};
+pub use store::{
+    BatchTimes, Claim, Ended, JobStore, Later, Notice, Page, Position, StoreError, Ticket, UnixMs,
+};

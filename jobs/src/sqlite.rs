@@ -29,8 +29,8 @@ use lineside_wire::NodeId;
 use tokio::sync::broadcast;
 
 use crate::{
-    ATTEMPTS_MAX, Answer, Claim, Document, Ended, Job, JobId, JobStore, Kind, Later, NewDocument, NewJob,
-    Notice, Owner, Page, Request, Status, StoreError, Ticket, UnixMs, engine::Copies,
+    ATTEMPTS_MAX, Answer, BatchTimes, Claim, Document, Ended, Job, JobId, JobStore, Kind, Later, NewDocument,
+    NewJob, Notice, Owner, Page, Request, Status, StoreError, Ticket, UnixMs, engine::Copies,
 };
 use payload::{Body, Payloads, Written};
 use table::Table;
@@ -322,6 +322,10 @@ impl JobStore for SqliteStore {
 
     fn counts(&self, batch: u64) -> Later<'_, Vec<(Status, u64)>> {
         Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.counts(batch)))
+    }
+
+    fn batch_times(&self, batch: u64) -> Later<'_, BatchTimes> {
+        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.batch_times(batch)))
     }
 
     fn owners(&self) -> Later<'_, Vec<Owner>> {

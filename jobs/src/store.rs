@@ -91,6 +91,15 @@ impl fmt::Display for Position {
     }
 }
 
+/// When the stored jobs of a batch ended; `None` where no job did.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchTimes {
+    /// When the first job was cancelled.
+    pub first_canceled_at: Option<UnixMs>,
+    /// When the latest job ended.
+    pub last_ended_at: Option<UnixMs>,
+}
+
 /// Which jobs or documents a list has: the latest first.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Page {
@@ -209,6 +218,9 @@ pub trait JobStore: Send + Sync + 'static {
 
     /// How many jobs of a batch are in each state.
     fn counts(&self, batch: u64) -> Later<'_, Vec<(Status, u64)>>;
+
+    /// When the jobs of a batch ended.
+    fn batch_times(&self, batch: u64) -> Later<'_, BatchTimes>;
 
     /// Who has jobs that have not ended.
     fn owners(&self) -> Later<'_, Vec<Owner>>;

@@ -69,9 +69,7 @@ def test_what_is_wrong_is_said(client):
 
 def test_webhooks_are_signed_as_the_standard_says(client, receiver):
     url, told = receiver
-    prediction = client.predictions.create(
-        model="plant/add", input=INPUT, webhook=url, webhook_events_filter=["completed"]
-    )
+    prediction = client.predictions.create(model="plant/add", input=INPUT, webhook=url, webhook_events_filter=["completed"])
     headers, body = told.get(timeout=TIMEOUT_S)
     secret = client.webhooks.default.secret().key
     event = standardwebhooks.Webhook(secret).verify(body, {name.lower(): value for name, value in headers.items()})
@@ -81,16 +79,22 @@ def test_webhooks_are_signed_as_the_standard_says(client, receiver):
         standardwebhooks.Webhook(secret).verify(body + b" ", {name.lower(): value for name, value in headers.items()})
 
 
+def strict_openai(http):
+    """A client that rejects a response which lacks a field of OpenAI's schema."""
+    return openai.OpenAI(base_url=f"http://{http}/v1", api_key="-", max_retries=0, _strict_response_validation=True)
+
+
 def test_a_batch_of_openai(http):
-    with openai.OpenAI(base_url=f"http://{http}/v1", api_key="whatever", max_retries=0) as client:
+    with strict_openai(http) as client:
         texts = ["bearing hot", "weld cold"]
         lines = [
-            {"custom_id": text, "method": "POST", "url": "/v1/embeddings", "body": {"model": "embed", "input": text}}
-            for text in texts
+            {"custom_id": text, "method": "POST", "url": "/v1/embeddings", "body": {"model": model, "input": text}}
+            for model, text in zip(["embed", "embed:latest"], texts, strict=True)
         ]
         content = "\n".join(json.dumps(line) for line in lines).encode()
         file = client.files.create(file=("in.jsonl", io.BytesIO(content)), purpose="batch")
         assert client.files.content(file.id).read() == content
+        assert (file.filename, file.bytes) == ("in.jsonl", len(content)) and client.files.retrieve(file.id) == file
         batch = client.batches.create(input_file_id=file.id, endpoint="/v1/embeddings", completion_window="24h")
         current = lambda: client.batches.retrieve(batch.id)
         wait_until(lambda: current().status == "completed", lambda: str(current()))
@@ -99,4 +103,9 @@ def test_a_batch_of_openai(http):
         answers = [json.loads(line) for line in client.files.content(batch.output_file_id).text.splitlines()]
         assert sorted(answer["custom_id"] for answer in answers) == texts
         assert all(answer["response"]["body"]["data"][0]["embedding"] for answer in answers)
-        assert client.batches.cancel(batch.id).status == "completed"
+        assert batch.created_at <= batch.in_progress_at <= batch.finalizing_at <= batch.completed_at
+        assert (batch.cancelling_at, batch.cancelled_at, batch.failed_at) == (None, None, None)
+        output = client.files.retrieve(batch.output_file_id)
+        assert output.bytes == len(client.files.content(output.id).read()) and output.filename.endswith("output.jsonl")
+        assert client.batches.cancel(batch.id) == batch and batch in client.batches.list().data
+        assert client.files.delete(file.id).deleted

@@ -85,13 +85,13 @@ fn input_part(
             Rejection::bad_request(format!("the body is not a form (multipart/form-data): {error}"))
         })?;
     let named = |part: &form::Part| INPUT_PARTS.contains(&part.name.as_str());
-    let at = parts.iter().position(named).or_else(|| parts.iter().position(|part| part.is_file));
+    let at = parts.iter().position(named).or_else(|| parts.iter().position(|part| part.file_name.is_some()));
     let at = at.ok_or_else(|| {
         Rejection::bad_request("the form has no part with a file: name it `image` or `file`")
     })?;
     let input = parts.remove(at);
     for part in parts {
-        if part.is_file || named(&part) {
+        if part.file_name.is_some() || named(&part) {
             return Err(Rejection::bad_request("the form has two files: send one with each request"));
         }
         let value = std::str::from_utf8(&part.bytes).unwrap_or_default();

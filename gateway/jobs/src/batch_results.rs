@@ -81,7 +81,33 @@ pub(super) async fn piece(
     which: ResultFile,
     begin: Option<Position>,
 ) -> Result<HttpResponse, Rejection> {
-    let mut behind = begin.unwrap_or(Position::LATEST);
+    let (lines, next) = read(jobs, batch, which, begin.unwrap_or(Position::LATEST)).await?;
+    let room = service.shared().bodies.reserve(lines.len())?;
+    let cursor =
+        |next: Position| (CURSOR, HeaderValue::try_from(next.to_string()).expect("numbers are ASCII"));
+    Ok(HttpResponse {
+        headers: next.map(cursor).into_iter().collect(),
+        ..HttpResponse::text(StatusCode::OK, "application/octet-stream", lines).holding(room)
+    })
+}
+
+/// Returns the file's length in bytes. It is not stored, so this takes as long as reading the file.
+pub(super) async fn size(jobs: &Jobs, batch: JobId, which: ResultFile) -> Result<usize, Rejection> {
+    let (mut bytes, mut next) = (0, Some(Position::LATEST));
+    while let Some(behind) = next {
+        let (lines, following) = read(jobs, batch, which, behind).await?;
+        (bytes, next) = (bytes + lines.len(), following);
+    }
+    Ok(bytes)
+}
+
+/// Returns the lines of one piece, and the position of the next.
+async fn read(
+    jobs: &Jobs,
+    batch: JobId,
+    which: ResultFile,
+    mut behind: Position,
+) -> Result<(Vec<u8>, Option<Position>), Rejection> {
     let mut lines = Vec::new();
     let mut is_last = false;
     while !is_last && lines.len() < PIECE_BYTES {
@@ -100,13 +126,7 @@ pub(super) async fn piece(
             behind = Position::of(&job);
         }
     }
-    let room = service.shared().bodies.reserve(lines.len())?;
-    let next = HeaderValue::try_from(behind.to_string()).expect("numbers are ASCII");
-    let headers = if is_last { Vec::new() } else { vec![(CURSOR, next)] };
-    Ok(HttpResponse {
-        headers,
-        ..HttpResponse::text(StatusCode::OK, "application/octet-stream", lines).holding(room)
-    })
+    Ok((lines, (!is_last).then_some(behind)))
 }
 
 /// A line in OpenAI's form.

@@ -181,6 +181,8 @@ pub(super) async fn batch(jobs: &Jobs, document: &Document) -> Result<Value, Rej
     let head: BatchHead = serde_json::from_str(&document.head).map_err(|_| gone())?;
     let made = |count: u64, which: ResultFile| (open == 0 && count > 0).then(|| which.file(document.id));
     let created_at = seconds(document.created_at);
+    let times = jobs.store.batch_times(document.id.number).await.map_err(refused)?;
+    let ended_at = |end: &str| (status == end).then(|| times.last_ended_at.map_or(created_at, seconds));
     // Answers are deleted before errors.
     let completed = head.total.saturating_sub(failed + canceled + open);
     Ok(json!({
@@ -188,7 +190,9 @@ pub(super) async fn batch(jobs: &Jobs, document: &Document) -> Result<Value, Rej
         "input_file_id": head.input_file_id, "completion_window": "24h", "status": status,
         "output_file_id": made(answered, ResultFile::Output), "error_file_id": made(failed + canceled, ResultFile::Errors),
         "created_at": created_at, "created_at_ms": document.created_at, "in_progress_at": created_at,
-        "expires_at": null,
+        "finalizing_at": ended_at("completed"), "completed_at": ended_at("completed"),
+        "cancelling_at": times.first_canceled_at.filter(|_| canceled > 0).map(seconds),
+        "cancelled_at": ended_at("cancelled"), "failed_at": null, "expires_at": null, "expired_at": null,
         "request_counts": {"total": head.total, "completed": completed, "failed": failed},
         "metadata": head.metadata,
     }))

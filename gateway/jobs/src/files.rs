@@ -41,11 +41,14 @@ pub(super) fn plain(id: &str) -> &str {
 }
 
 /// What is kept of a file beside its content.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 struct FileHead {
     purpose: String,
     /// Whether Replicate's clients handed it in, which want another form of its description.
     is_replicates: bool,
+    /// Empty if the upload had none, and in what older releases stored.
+    #[serde(default)]
+    name: String,
 }
 
 /// A time as OpenAI's clients know it.
@@ -55,20 +58,21 @@ pub(super) fn seconds(ms: UnixMs) -> u64 {
 
 /// A file in the form that its client knows.
 fn file(document: &Document) -> Value {
-    let head: Option<FileHead> = serde_json::from_str(&document.head).ok();
+    let FileHead { purpose, is_replicates, name } = serde_json::from_str(&document.head).unwrap_or_default();
+    let or = |text: String, default: &str| if text.is_empty() { default.to_owned() } else { text };
     let id = format!("{FILE}{}", document.id);
     let get = format!("/v1/files/{id}");
-    if head.as_ref().is_some_and(|head| head.is_replicates) {
+    if is_replicates {
         return json!({
-            "id": id, "name": "file", "content_type": "application/octet-stream", "size": document.bytes, "etag": id,
-            "checksums": {}, "metadata": {}, "created_at": rfc3339::text(document.created_at),
+            "id": id, "name": or(name, "file"), "content_type": "application/octet-stream", "size": document.bytes,
+            "etag": id, "checksums": {}, "metadata": {}, "created_at": rfc3339::text(document.created_at),
             "expires_at": rfc3339::text(document.expires_at), "urls": {"get": get},
         });
     }
     json!({
         "id": id, "object": "file", "bytes": document.bytes, "created_at": seconds(document.created_at),
-        "created_at_ms": document.created_at, "expires_at": seconds(document.expires_at), "filename": "batch.jsonl",
-        "status": "processed", "purpose": head.map_or_else(String::new, |head| head.purpose),
+        "created_at_ms": document.created_at, "expires_at": seconds(document.expires_at),
+        "filename": or(name, "batch.jsonl"), "status": "processed", "purpose": or(purpose, "batch"),
     })
 }
 
@@ -87,7 +91,8 @@ pub(super) async fn create(ctx: &mut RequestContext<'_>, jobs: &Jobs) -> Result<
     let content =
         content.ok_or_else(|| Rejection::bad_request("the form has no part `file` or `content`"))?;
     let purpose = named("purpose").map(|part| String::from_utf8_lossy(&part.bytes).into_owned());
-    let head = FileHead { purpose: purpose.unwrap_or_default(), is_replicates };
+    let name = content.file_name.clone().unwrap_or_default();
+    let head = FileHead { purpose: purpose.unwrap_or_default(), is_replicates, name };
     let config = jobs.config.load();
     // Replicate's client hands in a file for each job, and deletes none. The job has what was in it.
     let keep = if is_replicates { config.keep_results } else { config.keep_failures };
@@ -121,9 +126,13 @@ pub(super) async fn get(
         return Ok(HttpResponse::json(StatusCode::OK, &file(&document)));
     };
     let batch = found(service, Kind::Batch, id).await?;
+    let jobs = service.local()?;
+    let ended_at = jobs.store.batch_times(id.number).await.map_err(refused)?.last_ended_at;
+    let bytes = batch_results::size(jobs, id, which).await?;
     let shown = json!({
-        "id": which.file(id), "object": "file", "bytes": 0, "created_at": seconds(batch.created_at),
-        "expires_at": null, "filename": "batch.jsonl", "status": "processed", "purpose": "batch_output",
+        "id": which.file(id), "object": "file", "bytes": bytes, "expires_at": null,
+        "created_at": seconds(ended_at.unwrap_or(batch.created_at)),
+        "filename": format!("{BATCH}{id}{}.jsonl", which.end()), "status": "processed", "purpose": "batch_output",
     });
     Ok(HttpResponse::json(StatusCode::OK, &shown))
 }

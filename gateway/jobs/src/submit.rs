@@ -12,7 +12,9 @@ use lineside_gateway_core::{
     encoding,
     errors::{Rejection, invalid, unknown_model},
     gateway::Gateway,
-    headers, models,
+    headers,
+    inference::split_tag,
+    models,
     request_context::RequestContext,
     response::HttpResponse,
     route::{Endpoint, Operation, Route, Target},
@@ -163,9 +165,10 @@ impl Scope {
             },
             (None, _) => probe.model()?.to_owned(),
         };
-        let version = target.and_then(|target| target.version.as_deref());
-        self.model(&name, version)?;
-        Ok((name, version.map(ToOwned::to_owned)))
+        let (name, version) =
+            target.map_or_else(|| split_tag(&name), |target| (name.as_str(), target.version.as_deref()));
+        self.model(name, version)?;
+        Ok((name.to_owned(), version.map(ToOwned::to_owned)))
     }
 
     /// Stores with a request whether it may leave the cluster. Its key is checked again when it runs.

@@ -355,6 +355,8 @@ async fn the_answers_of_a_batch_are_kept_until_all_of_it_is_done() {
     shelf.end(&late, Ended::Succeeded(answer(b"b")), 2 * DAY + 1).await.unwrap();
     shelf.store.tidy(3 * DAY).await.unwrap();
     assert_eq!(shelf.store.counts(7).await.unwrap(), [(Status::Succeeded, 2)]);
+    let times = shelf.store.batch_times(7).await.unwrap();
+    assert_eq!((times.first_canceled_at, times.last_ended_at), (None, Some(2 * DAY + 1)));
     shelf.store.tidy(3 * DAY + 1).await.unwrap();
     assert_eq!(shelf.store.counts(7).await.unwrap(), []);
     assert_eq!(shelf.store.document(batch.id).await.unwrap(), None, "it goes with its last job");

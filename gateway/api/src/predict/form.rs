@@ -18,8 +18,8 @@ const BOUNDARY_BYTES_MAX: usize = 70;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     pub name: String,
-    /// Whether it came with a file name.
-    pub(crate) is_file: bool,
+    /// `None` unless it is a file; empty if the name came only in the encoded form `filename*`.
+    pub file_name: Option<String>,
     /// Its Content-Type; empty without one.
     pub(crate) content_type: String,
     pub bytes: Bytes,
@@ -76,8 +76,8 @@ pub fn parts(body: &Bytes, boundary: &str) -> Result<Vec<Part>, BrokenForm> {
         let (start, disposition, content_type) = head(body, on)?;
         // A part without a body may end where its head does.
         let (end, after) = next(body, start.saturating_sub(2).max(on), &finder).ok_or(BrokenForm::Unended)?;
-        let (name, is_file) = disposition.ok_or(BrokenForm::NoName)?;
-        parts.push(Part { name, is_file, content_type, bytes: body.slice(start.min(end)..end) });
+        let (name, file_name) = disposition.ok_or(BrokenForm::NoName)?;
+        parts.push(Part { name, file_name, content_type, bytes: body.slice(start.min(end)..end) });
         line = after;
     }
     Ok(parts)
@@ -110,8 +110,8 @@ fn line(body: &[u8], at: usize) -> Option<Line> {
     rest[padding..].starts_with(b"\r\n").then_some(Line::Goes { on: at + padding + 2 })
 }
 
-/// A part's name, and whether it is a file.
-type Disposition = (String, bool);
+/// A part's name, and its file name.
+type Disposition = (String, Option<String>);
 
 /// Reads the head that begins at `at`: where the part's bytes begin, its disposition and its Content-Type.
 fn head(body: &[u8], at: usize) -> Result<(usize, Option<Disposition>, String), BrokenForm> {
@@ -141,15 +141,16 @@ fn head(body: &[u8], at: usize) -> Result<(usize, Option<Disposition>, String), 
 fn named(value: &str) -> Option<Disposition> {
     let kind = value.split(';').next()?.trim();
     let mut name = None;
-    let mut is_file = false;
+    let mut file_name = None;
     for (parameter, value) in parameters(value) {
         match parameter.as_str() {
             "name" => name = Some(value),
-            "filename" | "filename*" => is_file = true,
+            "filename" => file_name = Some(value),
+            "filename*" => _ = file_name.get_or_insert_default(),
             _ => {}
         }
     }
-    name.filter(|_| kind.eq_ignore_ascii_case("form-data")).map(|name| (name, is_file))
+    name.filter(|_| kind.eq_ignore_ascii_case("form-data")).map(|name| (name, file_name))
 }
 
 /// The parameters behind a header's value: names in small letters, quotes taken off.
@@ -201,7 +202,7 @@ mod tests {
         let mut body = Vec::new();
         for part in parts {
             let name = part.name.replace('\\', "\\\\").replace('"', "\\\"");
-            let file = if part.is_file { "; filename=\"a;b.jpg\"" } else { "" };
+            let file = if part.file_name.is_some() { "; filename=\"a;b.jpg\"" } else { "" };
             body.extend_from_slice(format!("--{boundary}\r\n").as_bytes());
             body.extend_from_slice(b"Content-Type: image/jpeg\r\n");
             let head = format!("content-disposition: form-data; name=\"{name}\"{file}\r\n\r\n");
@@ -222,7 +223,7 @@ mod tests {
         ("[a-z \"\\\\;=]{1,8}", any::<bool>(), bytes).prop_map(|(name, is_file, bytes)| Part {
             content_type: "image/jpeg".to_owned(),
             name,
-            is_file,
+            file_name: is_file.then(|| "a;b.jpg".to_owned()),
             bytes: bytes.into(),
         })
     }
@@ -253,7 +254,7 @@ mod tests {
     fn parts_are_slices_of_the_body() {
         let part = Part {
             name: "image".into(),
-            is_file: true,
+            file_name: Some("a;b.jpg".to_owned()),
             content_type: String::new(),
             bytes: Bytes::from_static(b"JPEG"),
         };
@@ -285,7 +286,7 @@ mod tests {
         let head = "\r\nContent-Disposition: form-data; name=n\r\n\r\n";
         let part = Part {
             name: "n".into(),
-            is_file: false,
+            file_name: None,
             content_type: String::new(),
             bytes: Bytes::from_static(b"1"),
         };

@@ -41,6 +41,8 @@ pub(super) fn schemas() -> Value {
             "properties": {
                 "id": text("The id."),
                 "status": {"enum": ["in_progress", "completed", "cancelling", "cancelled"]},
+                "completed_at": {"type": ["integer", "null"], "description": "Seconds since 1970."},
+                "cancelled_at": {"type": ["integer", "null"], "description": "Seconds since 1970."},
                 "request_counts": {
                     "type": "object",
                     "properties": {"total": count("All."), "completed": count("Answered."), "failed": count("Failed.")},

@@ -3,7 +3,9 @@
 use rusqlite::{OptionalExtension as _, Row, ToSql, params};
 
 use super::{Body, PAGE_MAX, Table, Written, rows::sql};
-use crate::{Document, JobId, Kind, NewDocument, Owner, Page, Position, Status, StoreError, UnixMs};
+use crate::{
+    BatchTimes, Document, JobId, Kind, NewDocument, Owner, Page, Position, Status, StoreError, UnixMs,
+};
 
 const DOCUMENT: &str = "number, kind, owner, head, created_at, expires_at, bytes";
 
@@ -91,6 +93,16 @@ impl Table {
             Ok((status.unwrap_or(Status::Failed), row.get::<_, i64>(1)?.cast_unsigned()))
         })?;
         Ok(counts.collect::<Result<_, _>>()?)
+    }
+
+    pub(in crate::sqlite) fn batch_times(&self, batch: u64) -> Result<BatchTimes, StoreError> {
+        let mut times = self.db.prepare_cached(
+            "SELECT min(ended_at) FILTER (WHERE status = 'canceled'), max(ended_at) FROM jobs WHERE batch = ?1",
+        )?;
+        Ok(times.query_row([batch.cast_signed()], |row| {
+            let time = |column: usize| row.get::<_, Option<i64>>(column).map(|at| at.map(i64::cast_unsigned));
+            Ok(BatchTimes { first_canceled_at: time(0)?, last_ended_at: time(1)? })
+        })?)
     }
 
     /// Deletes documents, and gives the files that they were in.
