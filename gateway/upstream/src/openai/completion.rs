@@ -27,10 +27,27 @@ pub(super) struct Expected {
     pub logprobs: Option<u8>,
     pub has_tools: bool,
     pub requires_tool_call: bool,
-    /// The text must be JSON, so reasoning cannot be part of it.
-    pub has_format: bool,
-    /// Lineside sends a chunk for each token, also for one whose text is held back. Elsewhere an empty chunk is a keep-alive.
+    /// Only the first tool call counts: Ollama ignores `parallel_tool_calls`.
+    pub is_single_call: bool,
+    /// Whether the caller accepts an answer for which the upstream dropped the tools.
+    pub may_drop_tools: bool,
+    /// Whether the request has a reasoning effort, for which template variables are added.
+    pub has_effort: bool,
+    pub reasoning: Reasoning,
+    /// Lineside sends an empty chunk while it holds text back or pauses a generation. Elsewhere one proves no progress.
     pub has_empty_tokens: bool,
+}
+
+/// Where the upstream's reasoning goes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Reasoning {
+    /// Into the text, between `<think>` and `</think>`.
+    #[default]
+    InText,
+    /// Into [`GeneratedItem::reasoning`].
+    Separate,
+    /// Nowhere, because the text must be JSON.
+    Omitted,
 }
 
 #[derive(Deserialize)]
@@ -71,6 +88,12 @@ pub(super) struct Usage {
     completion_tokens: Option<u32>,
     total_tokens: Option<u32>,
     prompt_tokens_details: Option<PromptDetails>,
+    completion_tokens_details: Option<CompletionDetails>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+struct CompletionDetails {
+    reasoning_tokens: Option<u32>,
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -113,6 +136,8 @@ pub(super) struct CompletionDecoder {
     calls: ToolCalls,
     /// Chunks with a token, each of which has at least one.
     tokens: u32,
+    /// Those of them with reasoning.
+    reasoning_tokens: u32,
     bytes_since_token: usize,
     completion_bytes: usize,
     is_reasoning: bool,
@@ -236,7 +261,7 @@ impl CompletionDecoder {
         let is_token =
             content.is_some() || reasoning.is_some() || !fragments.is_empty() || !logprobs.is_empty();
 
-        if is_token || (self.expected.has_empty_tokens && finish_reason.is_none()) {
+        if is_token {
             // The last chunk may add text that was held back, so it is never one too many.
             if finish_reason.is_none() && self.expected.max_tokens.is_some_and(|max| self.tokens >= max) {
                 self.reason = Some(FinishReason::Length);
@@ -246,8 +271,12 @@ impl CompletionDecoder {
             for fragment in fragments {
                 self.completion_bytes += self.calls.add(fragment)?;
             }
-            let text = self.text(reasoning, content);
-            self.push(text, logprobs)?;
+            let item = self.item(reasoning, content);
+            self.tokens += 1;
+            self.push(item, logprobs)?;
+        } else if self.expected.has_empty_tokens && finish_reason.is_none() {
+            // It restarts the timeout. It may be a paused generation's keep-alive, so it does not count against `max_tokens`.
+            self.push(GeneratedItem::default(), Vec::new())?;
         }
         if let Some(reason) = finish_reason {
             self.reason = Some(parse_reason(&reason)?);
@@ -256,45 +285,50 @@ impl CompletionDecoder {
         Ok(())
     }
 
-    /// Puts reasoning between `<think>` and `</think>`, where a local model has it.
-    fn text(&mut self, reasoning: Option<String>, content: Option<String>) -> String {
-        let mut text = String::new();
-        if let Some(reasoning) = reasoning.filter(|_| !self.expected.has_format) {
-            if !mem::replace(&mut self.is_reasoning, true) {
-                text.push_str("<think>");
+    /// Returns an item with a chunk's text, and its reasoning where the caller wants it.
+    fn item(&mut self, reasoning: Option<String>, content: Option<String>) -> GeneratedItem {
+        let mut item = GeneratedItem::default();
+        self.reasoning_tokens += u32::from(reasoning.is_some());
+        match (reasoning, self.expected.reasoning) {
+            (None, _) | (_, Reasoning::Omitted) => {}
+            (Some(reasoning), Reasoning::Separate) => item.reasoning = reasoning,
+            (Some(reasoning), Reasoning::InText) => {
+                if !mem::replace(&mut self.is_reasoning, true) {
+                    item.text.push_str("<think>");
+                }
+                item.text.push_str(&reasoning);
             }
-            text.push_str(&reasoning);
         }
         if let Some(content) = content {
             if mem::take(&mut self.is_reasoning) {
-                text.push_str("</think>");
+                item.text.push_str("</think>");
             }
-            text.push_str(&content);
+            item.text.push_str(&content);
             self.has_content = true;
         }
-        text
+        item
     }
 
     /// Queues the items of one chunk. An item has the logprobs of one token, and the first has the text.
-    fn push(&mut self, mut text: String, logprobs: Vec<Vec<TokenLogprob>>) -> Result<(), ResponseError> {
-        self.tokens += 1;
+    fn push(
+        &mut self,
+        mut item: GeneratedItem,
+        logprobs: Vec<Vec<TokenLogprob>>,
+    ) -> Result<(), ResponseError> {
         self.bytes_since_token = 0;
         self.has_logprobs |= !logprobs.is_empty();
         let rows = if logprobs.is_empty() { vec![Vec::new()] } else { logprobs };
         for logprobs in rows {
             let row_bytes: usize =
                 logprobs.iter().map(|token| size_of_val(token) + token.text.len() + token.bytes.len()).sum();
-            self.completion_bytes += size_of::<GeneratedItem>() + text.len() + row_bytes;
+            self.completion_bytes +=
+                size_of::<GeneratedItem>() + item.text.len() + item.reasoning.len() + row_bytes;
             if self.completion_bytes > COMPLETION_BYTES_MAX {
                 return Err(ResponseError::failed(format!(
                     "its completion takes more than {COMPLETION_BYTES_MAX} bytes: set max_tokens"
                 )));
             }
-            self.items.push_back(GeneratedItem {
-                text: mem::take(&mut text),
-                logprobs,
-                ..GeneratedItem::default()
-            });
+            self.items.push_back(GeneratedItem { logprobs, ..mem::take(&mut item) });
         }
         Ok(())
     }
@@ -304,7 +338,10 @@ impl CompletionDecoder {
             self.reason.ok_or_else(|| ResponseError::failed("its response ended without a finish reason"))?;
         let is_cut = reason == FinishReason::Length;
         let mut text = String::from(if self.is_reasoning && !is_cut { "</think>" } else { "" });
-        let tool_calls = mem::take(&mut self.calls).finish(is_cut, &mut text)?;
+        let mut tool_calls = mem::take(&mut self.calls).finish(is_cut, &mut text)?;
+        if self.expected.is_single_call {
+            tool_calls.truncate(1);
+        }
         // The server works, so these do not count against its circuit breaker.
         let ignored = |option: &str| ResponseError {
             failure: UpstreamFailure::Rejected,
@@ -328,7 +365,9 @@ impl CompletionDecoder {
             cached_tokens: usage.prompt_tokens_details.and_then(|details| details.cached_tokens).unwrap_or(0),
             completion_tokens: usage.completion_tokens.unwrap_or(self.tokens),
         };
-        Ok(GeneratedItem { text, tool_calls, end: Some(end), ..GeneratedItem::default() })
+        let reported = usage.completion_tokens_details.and_then(|details| details.reasoning_tokens);
+        let reasoning_tokens = reported.unwrap_or(self.reasoning_tokens).min(end.completion_tokens);
+        Ok(GeneratedItem { text, tool_calls, reasoning_tokens, end: Some(end), ..GeneratedItem::default() })
     }
 }
 

@@ -3,7 +3,7 @@
 use lineside_wire::{GenerateParams, GeneratedItem};
 
 use super::{
-    completion::{CompletionDecoder, Expected},
+    completion::{CompletionDecoder, Expected, Reasoning},
     embeddings,
     errors::ResponseError,
     models,
@@ -16,8 +16,13 @@ use crate::config::Protocol;
 /// # Panics
 /// A parser breaks one of its invariants.
 pub fn openai(bytes: &[u8]) {
-    let with_all =
-        Expected { max_tokens: Some(4), logprobs: Some(1), has_tools: true, ..Expected::default() };
+    let with_all = Expected {
+        max_tokens: Some(4),
+        logprobs: Some(1),
+        has_tools: true,
+        reasoning: Reasoning::Separate,
+        ..Expected::default()
+    };
     for expected in [Expected::default(), with_all] {
         let (items, error) = decode([bytes], expected);
         let ends = items.iter().filter(|item| item.end.is_some()).count();
@@ -32,8 +37,13 @@ pub fn openai(bytes: &[u8]) {
 
     let params =
         GenerateParams { tool_calls: true, ..GenerateParams::new("chat".parse().expect("it is a name")) };
-    let target =
-        Target { protocol: Protocol::OpenAi, model: "smol", limits_tokens: true, renames_max_tokens: false };
+    let target = Target {
+        protocol: Protocol::OpenAi,
+        model: "smol",
+        limits_tokens: true,
+        renames_max_tokens: false,
+        rejects_template_kwargs: false,
+    };
     if let Ok((call, _)) = request::encode(&params, bytes, target) {
         assert!(serde_json::from_slice::<serde::de::IgnoredAny>(&call.body.concat()).is_ok());
     }

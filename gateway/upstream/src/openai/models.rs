@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use lineside_wire::{Datatype, EngineInfo, ModelInfo, ModelState, ModelVersion, Task, TensorSpec, TextModel};
+use lineside_wire::{
+    Datatype, EngineInfo, ModelInfo, ModelState, ModelVersion, TEXT_REVISION, Task, TensorSpec, TextModel,
+};
 use serde::Deserialize;
 use tokio::time::Instant;
 
@@ -50,6 +52,9 @@ pub(crate) async fn describe(
         chats: true,
         keeps_schemas: true,
         calls_tools: true,
+        // Not known, so that Ollama's clients do not ask for reasoning by default.
+        reasons: false,
+        revision: TEXT_REVISION,
     };
     // The signature of a local language model.
     let spec =

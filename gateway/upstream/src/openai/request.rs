@@ -1,6 +1,6 @@
 //! Encodes a generation as a request to `/chat/completions` or `/completions`. Pure.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use lineside_wire::{GenerateParams, ModelVersion};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
@@ -8,7 +8,7 @@ use serde_json::value::{RawValue, to_raw_value};
 
 use super::{
     JSON,
-    completion::Expected,
+    completion::{Expected, Reasoning},
     tool_calls::{arguments_text, call_id},
 };
 use crate::{config::Protocol, exchange::HttpCall};
@@ -30,6 +30,8 @@ pub(super) struct Target<'a> {
     pub limits_tokens: bool,
     /// Whether `max_tokens` is sent as `max_completion_tokens`.
     pub renames_max_tokens: bool,
+    /// Whether the server rejects `chat_template_kwargs`, as OpenAI does, so that only the caller's own are sent.
+    pub rejects_template_kwargs: bool,
 }
 
 /// The prompt document that nodes read.
@@ -45,8 +47,28 @@ struct Document<'a> {
     tool_choice: Option<Box<RawValue>>,
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
     response_format: Option<Format<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    chat_template_kwargs: Option<BTreeMap<String, Box<RawValue>>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parallel_tool_calls: Option<bool>,
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
-    chat_template_kwargs: Option<&'a RawValue>,
+    presence_penalty: Option<&'a RawValue>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    frequency_penalty: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repeat_last_n: Option<i64>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    logit_bias: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    continue_final_message: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    add_generation_prompt: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reasoning_effort: Option<String>,
+    #[serde(skip_serializing)]
+    reasoning_format: Option<String>,
+    #[serde(skip_serializing)]
+    may_drop: Option<Vec<String>>,
 }
 
 /// The fields of a message that a node reads.
@@ -64,6 +86,12 @@ struct Message<'a> {
     tool_call_id: Option<String>,
     #[serde(skip_serializing)]
     tool_name: Option<String>,
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    reasoning_content: Option<&'a RawValue>,
+    #[serde(borrow, skip_serializing)]
+    reasoning: Option<&'a RawValue>,
+    #[serde(borrow, skip_serializing)]
+    thinking: Option<&'a RawValue>,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -95,6 +123,9 @@ struct Format<'a> {
     /// As llama.cpp's clients write it.
     #[serde(borrow, skip_serializing)]
     schema: Option<&'a RawValue>,
+    /// Of the type `choice`, which only Lineside has.
+    #[serde(borrow, skip_serializing_if = "Option::is_none")]
+    choices: Option<&'a RawValue>,
 }
 
 #[derive(Default, Deserialize, Serialize)]
@@ -130,14 +161,28 @@ pub(super) fn encode(
     let is_chat = document.messages.is_some();
     document.messages.iter_mut().for_each(|messages| complete_tool_messages(messages));
     let expected = Expected {
+        has_effort: document.reasoning_effort.is_some(),
         max_tokens: params.max_tokens.or(target.limits_tokens.then_some(BUDGET_MAX_TOKENS)),
         logprobs: params.logprobs,
         requires_tool_call: document.choose_tools(target.protocol)?,
         has_tools: document.tools.is_some(),
-        has_format: document.complete_format(),
+        is_single_call: document.parallel_tool_calls == Some(false),
+        may_drop_tools: document.may_drop.iter().flatten().any(|what| what == "tools"),
+        reasoning: match (document.complete_format(), document.reasoning_format.as_deref()) {
+            (_, Some("separate")) => Reasoning::Separate,
+            (true, _) => Reasoning::Omitted,
+            (false, _) => Reasoning::InText,
+        },
         has_empty_tokens: target.protocol == Protocol::Lineside,
     };
     check(params, &document, target)?;
+    document.translate_reasoning(target);
+    // Alone it changes nothing, and OpenAI rejects it.
+    document.repeat_last_n.take_if(|_| params.repetition_penalty.is_none());
+    if document.continue_final_message == Some(true) {
+        // vLLM rejects it beside the default, which is true.
+        document.add_generation_prompt.get_or_insert(false);
+    }
     let options = options(params, expected.max_tokens, is_chat, target);
     let body = serde_json::to_vec(&Body { options, document: &document }).expect("it was JSON");
     // A token has at least one byte. Templates indent the JSON of tools, so that counts twice.
@@ -175,6 +220,11 @@ fn check(params: &GenerateParams, document: &Document<'_>, target: Target<'_>) -
         "an upstream cannot write tool calls as text: set tool_calls, or leave out tools"
     } else if is_openai && document.prompt.is_some() && document.response_format.is_some() {
         "OpenAI's protocol has response_format only for messages, not for a prompt"
+    } else if is_openai && document.response_format.as_ref().is_some_and(|format| format.kind == "choice") {
+        "OpenAI's protocol has no choice among texts: use a schema with enum"
+    } else if document.logit_bias.is_some() && target.model != params.model.as_str() {
+        // Another model's vocabulary has other words under the same ids, and nothing would show it.
+        "logit_bias names token ids, so it is sent only to a target whose model has the name in the request"
     } else if target.limits_tokens && !messages.all(Message::is_text) {
         "tokens_per_day cannot be kept for a message with parts other than text"
     } else {
@@ -224,9 +274,9 @@ fn options(
         ("top_k", top_k.map(Value::from)),
         ("top_p", float(top_p)),
         ("min_p", float(min_p)),
-        // vLLM's name, and llama.cpp's. Each ignores the other.
+        // vLLM's name, and llama.cpp's. Each ignores the other, but to Lineside the second implies a window.
         ("repetition_penalty", float(repetition_penalty)),
-        ("repeat_penalty", float(repetition_penalty)),
+        ("repeat_penalty", float(repetition_penalty).filter(|_| target.protocol != Protocol::Lineside)),
         ("seed", seed.map(|seed| json!(seed.cast_signed()))),
         // For a prompt, llama.cpp takes 0 as none at all. The decoder drops the extra alternative.
         ("logprobs", logprobs.map(|top| if is_chat { json!(true) } else { json!(top.max(1)) })),
@@ -254,14 +304,38 @@ impl Document<'_> {
             self.tools.iter_mut().for_each(|tools| tools.retain(|tool| name(tool).as_ref() == Some(&chosen)));
             self.tool_choice = Some(to_raw_value("required").expect("a text is JSON"));
         }
-        // OpenAI rejects an empty list, and a choice without tools.
+        // OpenAI rejects an empty list, and options about tools without any.
         if self.tools.as_ref().is_none_or(Vec::is_empty) {
             if is_required {
                 return Err("tool_choice asks for a tool that is not among the request's tools");
             }
-            (self.tools, self.tool_choice) = (None, None);
+            (self.tools, self.tool_choice, self.parallel_tool_calls) = (None, None, None);
         }
         Ok(is_required)
+    }
+
+    /// Writes the effort, and earlier reasoning, under the names that servers read.
+    fn translate_reasoning(&mut self, target: Target<'_>) {
+        for message in self.messages.iter_mut().flatten() {
+            let names = [message.reasoning_content, message.reasoning, message.thinking];
+            let is_text = |text: &&RawValue| text.get().starts_with('"') && text.get() != "\"\"";
+            message.reasoning_content = names.into_iter().flatten().find(is_text);
+        }
+        let Some(effort) = self.reasoning_effort.take() else { return };
+        // OpenAI and Ollama read `reasoning_effort`; llama.cpp and vLLM pass only these variables to a template.
+        if !target.rejects_template_kwargs {
+            let kwargs = self.chat_template_kwargs.get_or_insert_default();
+            let mut set = |name: &str, value: serde_json::Value| {
+                kwargs
+                    .entry(name.to_owned())
+                    .or_insert_with(|| to_raw_value(&value).expect("a value is JSON"));
+            };
+            set("enable_thinking", (effort != "none").into());
+            if !matches!(effort.as_str(), "none" | "default") {
+                set("reasoning_effort", effort.as_str().into());
+            }
+        }
+        self.reasoning_effort = (effort != "default").then_some(effort);
     }
 
     /// Writes `response_format` in OpenAI's form, whose schemas need a name, and returns whether there is one.

@@ -48,8 +48,9 @@ pub(crate) async fn generate(
         model: forwarding.model,
         limits_tokens,
         renames_max_tokens: false,
+        rejects_template_kwargs: false,
     };
-    let (exchange, expected) = loop {
+    let (mut exchange, expected) = loop {
         let (call, expected) =
             request::encode(params, prompt, target).map_err(|problem| upstream.unsupported(problem))?;
         match upstream.send(call, forwarding).await {
@@ -57,13 +58,26 @@ pub(crate) async fn generate(
             Err(error)
                 if !target.renames_max_tokens
                     && expected.max_tokens.is_some()
-                    && asks_for_new_name(&error) =>
+                    && is_rejected_for(&error, "max_completion_tokens") =>
             {
                 target.renames_max_tokens = true;
+            }
+            Err(error)
+                if !target.rejects_template_kwargs
+                    && expected.has_effort
+                    && is_rejected_for(&error, "chat_template_kwargs") =>
+            {
+                target.rejects_template_kwargs = true;
             }
             result => break (result?, expected),
         }
     };
+    // Another Lineside answers without tools that its model cannot take.
+    let dropped = exchange.headers().get("x-lineside-dropped").and_then(|value| value.to_str().ok());
+    let has_dropped_tools = dropped.is_some_and(|dropped| dropped.contains("tools"));
+    if has_dropped_tools && !expected.may_drop_tools {
+        return Err(exchange.fail_as(UpstreamFailure::Rejected, "its model takes no tools: leave them out"));
+    }
     let mut stream = UpstreamStream {
         deadline: Some(exchange.deadline()),
         tail_deadline: None,
@@ -73,14 +87,17 @@ pub(crate) async fn generate(
         patience: config.timeout.map_or(patience, |timeout| timeout.min(patience)),
     };
     stream.first = stream.read().await?;
+    if let Some(first) = &mut stream.first {
+        first.dropped.tools = has_dropped_tools;
+    }
     if let Some(exchange) = &mut stream.exchange {
         exchange.mark_first_token();
     }
     Ok(stream)
 }
 
-fn asks_for_new_name(error: &UpstreamError) -> bool {
-    error.failure == UpstreamFailure::Rejected && error.fault.message.contains("max_completion_tokens")
+fn is_rejected_for(error: &UpstreamError, field: &str) -> bool {
+    error.failure == UpstreamFailure::Rejected && error.fault.message.contains(field)
 }
 
 impl UpstreamStream {

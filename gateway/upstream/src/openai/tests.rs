@@ -9,7 +9,7 @@ use lineside_wire::{Fault, FaultCode, FinishReason, GenerateParams, GeneratedEnd
 use serde_json::{Value, json};
 
 use super::{
-    completion::Expected,
+    completion::{Expected, Reasoning},
     embeddings,
     errors::ResponseError,
     fuzzing, is_context_error, is_context_fault, models,
@@ -17,8 +17,13 @@ use super::{
 };
 use crate::{UpstreamFailure, config::Protocol};
 
-const OPENAI: Target<'_> =
-    Target { protocol: Protocol::OpenAi, model: "big", limits_tokens: false, renames_max_tokens: false };
+const OPENAI: Target<'_> = Target {
+    protocol: Protocol::OpenAi,
+    model: "big",
+    limits_tokens: false,
+    renames_max_tokens: false,
+    rejects_template_kwargs: false,
+};
 
 fn seed(name: &str) -> Vec<u8> {
     std::fs::read(stable::folder("openai").join(name)).unwrap()
@@ -137,13 +142,21 @@ fn tool_calls_come_whole_with_the_end() {
 }
 
 #[test]
-fn reasoning_is_part_of_the_text_unless_that_must_be_json() {
+fn reasoning_goes_where_the_caller_wants_it() {
     let body = delta(&json!({"reasoning": "a", "reasoning_content": "a"}))
         + &delta(&json!({"reasoning": "b", "content": ""}))
         + &token("{}")
         + &finish("stop");
     assert_eq!(text(&items(&body, Expected::default())), "<think>ab</think>{}");
-    assert_eq!(text(&items(&body, Expected { has_format: true, ..Expected::default() })), "{}");
+    assert_eq!(text(&items(&body, Expected { reasoning: Reasoning::Omitted, ..Expected::default() })), "{}");
+    let separate = Expected { reasoning: Reasoning::Separate, ..Expected::default() };
+    let counted = items(&body, separate);
+    let reasoning: String = counted.iter().map(|item| item.reasoning.as_str()).collect();
+    assert_eq!((reasoning.as_str(), text(&counted).as_str()), ("ab", "{}"));
+    assert_eq!(counted.last().unwrap().reasoning_tokens, 2);
+    let usage =
+        json!({"usage": {"completion_tokens": 9, "completion_tokens_details": {"reasoning_tokens": 7}}});
+    assert_eq!(items(format!("{body}data: {usage}\n\n"), separate).last().unwrap().reasoning_tokens, 7);
 }
 
 #[test]
@@ -160,6 +173,9 @@ fn empty_chunks_are_tokens_only_from_lineside() {
     let body = token("").repeat(2) + &finish("stop");
     assert_eq!(items(&body, Expected::default()).len(), 1);
     assert_eq!(items(&body, Expected { has_empty_tokens: true, ..Expected::default() }).len(), 3);
+    let paused = token("a") + &token("").repeat(9) + &token("b") + &finish("stop");
+    let expected = Expected { has_empty_tokens: true, max_tokens: Some(2), ..Expected::default() };
+    assert_eq!(text(&items(paused, expected)), "ab");
 }
 
 #[test]
@@ -251,6 +267,38 @@ fn other_dialects_become_the_form_of_openai() {
 }
 
 #[test]
+fn options_of_the_document_are_translated() {
+    let document = json!({
+        "messages": [{"role": "assistant", "content": "a", "thinking": "b"}], "presence_penalty": 0.7,
+        "frequency_penalty": -1, "repeat_last_n": 64, "logit_bias": {"7": -100}, "parallel_tool_calls": false,
+        "continue_final_message": true, "reasoning_format": "separate", "may_drop": ["tools", "messages"],
+    });
+    let penalised = GenerateParams { repetition_penalty: Some(2.0), ..params() };
+    let wanted = json!({
+        "model": "chat", "stream": true, "stream_options": {"include_usage": true},
+        "messages": [{"role": "assistant", "content": "a", "reasoning_content": "b"}], "presence_penalty": 0.7,
+        "frequency_penalty": -1, "repetition_penalty": 2.0, "repeat_penalty": 2.0, "repeat_last_n": 64,
+        "logit_bias": {"7": -100}, "continue_final_message": true, "add_generation_prompt": false,
+    });
+    assert_eq!(body(&penalised, document.to_string(), Target { model: "chat", ..OPENAI }), wanted);
+}
+
+#[test]
+fn reasoning_effort_is_sent_in_both_forms_unless_the_server_rejects_one() {
+    for (effort, sent, kwargs) in [
+        ("none", json!("none"), json!({"enable_thinking": false})),
+        ("default", Value::Null, json!({"enable_thinking": true})),
+        ("low", json!("low"), json!({"enable_thinking": true, "reasoning_effort": "low"})),
+    ] {
+        let document = json!({"messages": [], "reasoning_effort": effort}).to_string();
+        let both = body(&params(), &document, OPENAI);
+        assert_eq!((&both["reasoning_effort"], &both["chat_template_kwargs"]), (&sent, &kwargs));
+        let plain = body(&params(), &document, Target { rejects_template_kwargs: true, ..OPENAI });
+        assert_eq!((&plain["reasoning_effort"], plain.get("chat_template_kwargs")), (&sent, None));
+    }
+}
+
+#[test]
 fn token_budget_bounds_every_request() {
     let prompt = json!({"prompt": "x".repeat(5000)}).to_string();
     let limited = Target { limits_tokens: true, ..OPENAI };
@@ -274,6 +322,8 @@ fn what_cannot_be_carried_is_named() {
         (GenerateParams { max_tokens: Some(0), ..params() }, plain, "max_tokens"),
         (GenerateParams { top_p: Some(f32::NAN), ..params() }, plain, "top_p"),
         (params(), "{}", "a prompt or messages"),
+        (params(), r#"{"messages":[],"response_format":{"type":"choice","choices":["a"]}}"#, "choice among"),
+        (params(), r#"{"prompt":"a","logit_bias":{"7":1}}"#, "logit_bias"),
         (params(), r#"{"prompt":"a","response_format":{"type":"json_object"}}"#, "response_format"),
         (params(), r#"{"messages":[],"tools":[{}]}"#, "tool_calls"),
         (params(), r#"{"messages":[],"tool_choice":"required"}"#, "tool_choice"),
