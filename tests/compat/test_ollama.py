@@ -134,7 +134,7 @@ def test_reasoning_is_returned_as_thinking(local):
 
 
 def test_the_defaults_of_front_ends_are_accepted(scripted):
-    options = {"num_ctx": 2048.0, "num_predict": 1e6, "top_k": 40.0, "seed": -1, "mirostat": 0, "mirostat_tau": 5.0}
+    options: dict = {"num_ctx": 2048.0, "num_predict": 1e6, "top_k": 40.0, "seed": -1, "mirostat": 0, "mirostat_tau": 5}
     options |= {"tfs_z": 1.0, "typical_p": None, "repeat_last_n": 64.0, "repeat_penalty": 1.1, "presence_penalty": 0}
     messages = [{"role": "user", "content": "half an emoji: \ud83d", "images": []}]
     body = {"model": "short:latest", "messages": messages, "tools": [], "format": "", "think": False, "stream": False}
