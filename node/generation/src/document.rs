@@ -1,14 +1,21 @@
 //! A prompt as clients send it: a JSON object with a text or tokens, or with messages as OpenAI's clients write them, and
 //! what the answer is to be.
 
+mod message;
+
 use serde::Deserialize;
-use serde_json::value::RawValue;
+use serde_json::{Value, value::RawValue};
 
 use crate::{
     constraint::ResponseFormat,
-    request::{ChatMessage, Prompt, TemplateOptions},
+    request::{ChatMessage, Ending, Prompt, TemplateOptions},
+    sampling::Penalties,
     tools::{ToolChoice, name_results},
 };
+use message::{Message, non_empty};
+
+/// The variable by which most chat templates switch reasoning.
+const ENABLE_THINKING: &str = "enable_thinking";
 
 /// What a document says.
 #[derive(Debug)]
@@ -16,6 +23,46 @@ pub(super) struct Document {
     pub(super) prompt: Prompt,
     pub(super) response_format: ResponseFormat,
     pub(super) tool_choice: ToolChoice,
+    pub(super) options: Options,
+}
+
+/// The options that only a document can set.
+#[expect(clippy::struct_excessive_bools, reason = "independent options of a request")]
+#[derive(Debug, Default)]
+pub(super) struct Options {
+    pub(super) penalties: Penalties,
+    /// `None` where the caller leaves it open.
+    pub(super) ending: Option<Ending>,
+    pub(super) is_one_call: bool,
+    pub(super) separates_reasoning: bool,
+    pub(super) may_drop_tools: bool,
+    pub(super) may_drop_messages: bool,
+}
+
+impl Document {
+    /// Whether the caller has turned reasoning off.
+    pub(super) fn is_reasoning_off(&self) -> bool {
+        let Prompt::Chat { template_options, .. } = &self.prompt else { return false };
+        template_options.get(ENABLE_THINKING) == Some(&Value::Bool(false))
+    }
+
+    /// Turns reasoning on unless the caller has decided, as llama.cpp and Ollama do: some templates are off by default.
+    pub(super) fn reason_by_default(&mut self) {
+        if let Prompt::Chat { template_options, .. } = &mut self.prompt {
+            template_options.entry(ENABLE_THINKING).or_insert(Value::Bool(true));
+        }
+    }
+
+    /// Whether the last message is the beginning of the response although no option says so, as in llama.cpp and Ollama. Where
+    /// llama.cpp rejects the conversation, a new message begins instead.
+    pub(super) fn implies_prefill(&self) -> bool {
+        let Prompt::Chat { messages, .. } = &self.prompt else { return false };
+        let [.., before, last] = messages.as_slice() else { return false };
+        self.options.ending.is_none()
+            && last.role == "assistant"
+            && last.tool_calls.is_none()
+            && before.role != "assistant"
+    }
 }
 
 #[derive(Deserialize)]
@@ -24,8 +71,14 @@ struct Fields {
     messages: Option<Vec<Message>>,
     tools: Option<Box<RawValue>>,
     tool_choice: Option<Box<RawValue>>,
+    parallel_tool_calls: Option<bool>,
     response_format: Option<Format>,
     chat_template_kwargs: Option<TemplateOptions>,
+    continue_final_message: Option<bool>,
+    add_generation_prompt: Option<bool>,
+    reasoning_effort: Option<String>,
+    reasoning_format: Option<String>,
+    may_drop: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -35,6 +88,8 @@ struct Format {
     json_schema: Option<NamedSchema>,
     /// As llama.cpp's clients say it, with `json_object`.
     schema: Option<Box<RawValue>>,
+    /// With `choice`, which is how a gateway writes vLLM's `structured_outputs.choice`.
+    choices: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -49,41 +104,31 @@ enum Given {
     Tokens(Vec<u32>),
 }
 
-#[derive(Deserialize)]
-struct Message {
-    role: String,
-    content: Option<Content>,
-    name: Option<String>,
-    tool_calls: Option<Box<RawValue>>,
-    tool_call_id: Option<String>,
-    /// As Ollama's clients name the tool of a result.
-    tool_name: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum Content {
-    Text(String),
-    Parts(Vec<Part>),
-}
-
-#[derive(Deserialize)]
-struct Part {
-    text: Option<String>,
-}
-
 /// # Errors
 /// What is wrong with it, for the caller.
 pub(super) fn read(document: &[u8]) -> Result<Document, String> {
     let fields: Fields = serde_json::from_slice(document).map_err(|error| error.to_string())?;
+    let may_drop = |part: &str| fields.may_drop.iter().flatten().any(|allowed| allowed == part);
+    let mut options = Options {
+        penalties: serde_json::from_slice(document).map_err(|error| error.to_string())?,
+        ending: None,
+        is_one_call: fields.parallel_tool_calls == Some(false),
+        separates_reasoning: fields.reasoning_format.as_deref() == Some("separate"),
+        may_drop_tools: may_drop("tools"),
+        may_drop_messages: may_drop("messages"),
+    };
     let prompt = match (fields.prompt, fields.messages) {
         (Some(Given::Text(prompt)), None) => Prompt::Text(prompt),
         (Some(Given::Tokens(tokens)), None) => Prompt::Tokens(tokens),
         (None, Some(messages)) => {
             let mut messages = messages.into_iter().map(Message::read).collect::<Result<Vec<_>, _>>()?;
             name_results(&mut messages);
-            let template_options = fields.chat_template_kwargs.unwrap_or_default();
-            Prompt::Chat { messages, tools: fields.tools, template_options }
+            options.ending = ending(fields.continue_final_message, fields.add_generation_prompt, &messages)?;
+            let mut template_options = fields.chat_template_kwargs.unwrap_or_default();
+            if let Some(effort) = fields.reasoning_effort {
+                set_effort(&mut template_options, effort);
+            }
+            Prompt::Chat { messages, tools: non_empty(fields.tools), template_options }
         }
         (Some(_), Some(_)) => return Err("it has both a prompt and messages: send only one".to_owned()),
         (None, None) => return Err("it has neither a prompt nor messages".to_owned()),
@@ -92,7 +137,38 @@ pub(super) fn read(document: &[u8]) -> Result<Document, String> {
         prompt,
         response_format: fields.response_format.map_or(Ok(ResponseFormat::Text), Format::read)?,
         tool_choice: fields.tool_choice.as_deref().map(ToolChoice::read).transpose()?.unwrap_or_default(),
+        options,
     })
+}
+
+fn ending(
+    continue_final_message: Option<bool>,
+    add_generation_prompt: Option<bool>,
+    messages: &[ChatMessage],
+) -> Result<Option<Ending>, String> {
+    match (continue_final_message, add_generation_prompt) {
+        (Some(true), Some(true)) => {
+            Err("continue_final_message and add_generation_prompt are both true: set only one".to_owned())
+        }
+        (Some(true), _) if messages.last().is_some_and(|last| last.tool_calls.is_some()) => {
+            Err("continue_final_message cannot continue a message with tool calls: send their results"
+                .to_owned())
+        }
+        (Some(true), _) => Ok(Some(Ending::ContinueFinalMessage)),
+        (_, Some(false)) => Ok(Some(Ending::Bare)),
+        (None, None) => Ok(None),
+        _ => Ok(Some(Ending::GenerationPrompt)),
+    }
+}
+
+/// Sets the template's variables for a `reasoning_effort`, unless the caller has set them.
+fn set_effort(options: &mut TemplateOptions, effort: String) {
+    let is_on = options.entry(ENABLE_THINKING).or_insert(Value::Bool(effort != "none")).clone();
+    // The same switch in the templates of Granite and DeepSeek V3.1.
+    options.entry("thinking").or_insert(is_on);
+    if !matches!(effort.as_str(), "none" | "default") {
+        options.entry("reasoning_effort").or_insert(Value::String(effort));
+    }
 }
 
 impl Format {
@@ -101,6 +177,11 @@ impl Format {
             ("text", _) => Ok(ResponseFormat::Text),
             ("json_object" | "json_schema", Some(schema)) => Ok(ResponseFormat::Schema(schema)),
             ("json_object", None) => Ok(ResponseFormat::Json),
+            ("choice", _) => self
+                .choices
+                .filter(|texts| !texts.is_empty() && !texts.iter().any(String::is_empty))
+                .map(ResponseFormat::Choice)
+                .ok_or_else(|| "a choice needs at least one text, and none may be empty".to_owned()),
             ("json_schema", None) => {
                 Err("response_format has no schema: put it in json_schema.schema".to_owned())
             }
@@ -114,24 +195,10 @@ impl Format {
     }
 }
 
-impl Message {
-    fn read(self) -> Result<ChatMessage, String> {
-        let Self { role, content, name, tool_calls, tool_call_id, tool_name } = self;
-        let content = match content {
-            // A message that only calls tools has none.
-            None => String::new(),
-            Some(Content::Text(text)) => text,
-            Some(Content::Parts(parts)) => {
-                let texts: Option<Vec<String>> = parts.into_iter().map(|part| part.text).collect();
-                texts.ok_or("a part of a message is not text, and this model accepts only text")?.concat()
-            }
-        };
-        Ok(ChatMessage { role, content, name: name.or(tool_name), tool_calls, tool_call_id })
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn messages(document: &str) -> Vec<(String, String)> {
@@ -148,8 +215,41 @@ mod tests {
         let document = r#"{"messages": [{"role": "user", "content": "a"}, {"role": "assistant", "content": null,
             "tool_calls": [{"id": "1"}]}, {"role": "user", "content": [{"type": "text", "text": "b"},
             {"type": "text", "text": "c"}]}], "tools": [{"z": 1, "a": 2}], "model": "x"}"#;
-        let expected = [("user", "a"), ("assistant", ""), ("user", "bc")];
+        let expected = [("user", "a"), ("assistant", ""), ("user", "b\nc")];
         assert_eq!(messages(document), expected.map(|(role, text)| (role.to_owned(), text.to_owned())));
+    }
+
+    #[test]
+    fn reasoning_is_read_under_each_of_its_names_and_empty_lists_are_none() {
+        for members in [
+            r#""content": "b", "reasoning_content": "a", "reasoning": "a""#,
+            r#""content": "b", "reasoning_content": "", "reasoning": "a""#,
+            r#""content": null, "refusal": "b", "reasoning": {"id": 1}, "thinking": "a""#,
+            r#""content": [{"type": "thinking", "thinking": "a"}, {"type": "refusal", "refusal": "b"}]"#,
+            r#""content": [{"type": "reasoning", "text": "a"}, {"type": "text", "text": "b"}]"#,
+        ] {
+            let document = format!(
+                r#"{{"messages": [{{"role": "assistant", "tool_calls": [ ], {members}}}], "tools": []}}"#
+            );
+            let Prompt::Chat { messages, tools, .. } = read(document.as_bytes()).unwrap().prompt else {
+                panic!("{members}");
+            };
+            let ChatMessage { content, reasoning, tool_calls, .. } = &messages[0];
+            assert_eq!((reasoning.as_deref(), content.as_str()), (Some("a"), "b"), "{members}");
+            assert!(tools.is_none() && tool_calls.is_none());
+        }
+    }
+
+    #[test]
+    fn the_callers_template_variables_win_over_the_effort() {
+        let variables = |given: Value, effort: &str| {
+            let mut options = serde_json::from_value(given).unwrap();
+            set_effort(&mut options, effort.to_owned());
+            [ENABLE_THINKING, "reasoning_effort"].map(|name| options.remove(name).unwrap_or_default())
+        };
+        assert_eq!(variables(json!({}), "none"), [json!(false), Value::Null]);
+        assert_eq!(variables(json!({}), "default"), [json!(true), Value::Null]);
+        assert_eq!(variables(json!({"enable_thinking": false}), "low"), [json!(false), json!("low")]);
     }
 
     #[test]

@@ -38,10 +38,13 @@
 
 mod answer_text;
 mod constraint;
+mod conversation;
 mod document;
 mod folder;
 mod reader;
+mod reasoning;
 mod request;
+mod rules;
 mod running;
 mod sampling;
 mod schedule;
@@ -52,6 +55,7 @@ mod test_tokenizer;
 #[cfg(test)]
 mod tests;
 mod thread_benchmark;
+mod tokenize;
 mod tokens;
 mod tools;
 mod worker;
@@ -64,16 +68,17 @@ use std::{
     num::NonZeroUsize,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
 };
 
+use bytes::Bytes;
 use crossbeam_channel::{Sender, TrySendError, bounded};
 use lineside_node_repository::{
     language_model::{FolderError, ModelDescription},
-    settings::Settings,
+    settings::{ReasoningFormat, Settings},
 };
 use lineside_node_runtime::{
     backend::{Decoder, DecoderInfo, DecoderSpec, OnnxRuntime, STACK_BYTES, Stopper},
@@ -81,24 +86,31 @@ use lineside_node_runtime::{
     threads::{cores, yield_to_the_network},
 };
 use lineside_wire::{Fault, FaultCode};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 pub use lineside_wire::{FinishReason, ToolCall};
 
 pub use constraint::{MARK as GRAMMAR_MARK, ResponseFormat, SchemaValidator, child as prepare_grammar};
+#[doc(hidden)]
+pub use reasoning::fuzzing::reasoning as fuzz_reasoning;
 pub use request::{
-    ChatMessage, GenerateRequest, GeneratedToken, GenerationResult, LikelyToken, Logprobs, Prompt,
-    ResumePoint, TemplateOptions, Usage,
+    ChatMessage, GenerateRequest, GeneratedToken, GenerationResult, GenerationStart, LikelyToken, Logprobs,
+    Prompt, ResumePoint, TemplateOptions, Usage,
 };
 pub use running::{RunningGenerations, SlotPermit};
 pub use thread_benchmark::{Resources, choose_threads};
 pub use tools::ToolChoice;
+#[doc(hidden)]
+pub use tools::fuzzing::tool_calls as fuzz_tool_calls;
 
 use constraint::Constraints;
 use folder::ModelFolder;
-use reader::{PendingPrompt, Reader};
+use reader::{PendingPrompt, Reader, Work};
+use reasoning::ReasoningSyntax;
 use request::check;
+use rules::UNKNOWN_CALL_FORMAT;
 use schedule::{Limits, Schedule};
+use template::ChatTemplate;
 use worker::Worker;
 
 /// Requests that wait for their turn.
@@ -121,6 +133,8 @@ pub struct GeneratorConfig {
     pub cache_bytes_max: usize,
     /// Who prepares schemas first that may take much memory; `None` has them prepared here at once, whatever they take.
     pub schema_trial: Option<SchemaValidator>,
+    /// Keeps reasoning in the text, whatever a request says.
+    pub is_reasoning_inline: bool,
 }
 
 impl GeneratorConfig {
@@ -135,6 +149,7 @@ impl GeneratorConfig {
             context_max: None,
             cache_bytes_max: 4 << 30,
             schema_trial: None,
+            is_reasoning_inline: false,
         }
     }
 
@@ -155,6 +170,7 @@ impl GeneratorConfig {
             context_max: settings.tokens_max.and_then(count),
             cache_bytes_max: usize::try_from(settings.cache_bytes_max).unwrap_or(usize::MAX),
             schema_trial,
+            is_reasoning_inline: settings.reasoning == Some(ReasoningFormat::Inline),
         }
     }
 }
@@ -189,6 +205,8 @@ pub struct GeneratorInfo {
     pub chats: bool,
     /// Whether it calls tools, in a way that is known here.
     pub calls_tools: bool,
+    /// Whether its chat template shows reasoning.
+    pub reasons: bool,
     /// What the person who put it there should know.
     pub diagnostics: Vec<String>,
     /// The hash of its tokenizer, templates and settings.
@@ -198,7 +216,7 @@ pub struct GeneratorInfo {
 /// A loaded language model. When it is dropped, what was asked for is still answered.
 pub struct Generator {
     info: GeneratorInfo,
-    unread: Sender<PendingPrompt>,
+    unread: Sender<Work>,
     requests: AtomicU64,
     closing: Arc<AtomicBool>,
     stopper: Arc<dyn Stopper>,
@@ -222,25 +240,34 @@ impl Generator {
             let opener = text_thread("lineside-text").spawn_scoped(scope, open)?;
             opener.join().expect("the engine's panics are caught")
         })?;
-        Self::start(folder, decoder, config.schema_trial.clone())
+        Self::start(folder, decoder, config)
     }
 
     fn start(
         folder: ModelFolder,
         mut decoder: Box<dyn Decoder>,
-        schema_trial: Option<SchemaValidator>,
+        config: &GeneratorConfig,
     ) -> Result<Self, GeneratorError> {
-        let ModelFolder { model: ModelDescription { end_tokens, sampling, .. }, tokenizer, template, files } =
-            folder;
+        let ModelFolder {
+            model: ModelDescription { end_tokens, sampling, repeat_last_n, .. },
+            tokenizer,
+            template,
+            files,
+        } = folder;
         // A model that cannot read one token serves nobody, and the first caller need not wait for what this prepares.
         decoder
             .prefill(0, 0, &[end_tokens.first().copied().unwrap_or_default()])
             .map_err(|error| GeneratorError::Model(format!("the model fails on its first token: {error}")))?;
-        let DecoderInfo { capacity: cache, token_bytes, diagnostics } = decoder.info().clone();
+        let DecoderInfo { capacity: cache, token_bytes, mut diagnostics } = decoder.info().clone();
         let (slots, context) = (cache.usual().slots, cache.context);
         let calls_tools = template.as_ref().is_some_and(|template| template.tool_syntax().is_some());
-        let chats = template.is_some();
-        let info = GeneratorInfo { context, slots, token_bytes, chats, calls_tools, diagnostics, files };
+        if !calls_tools && template.as_ref().is_some_and(ChatTemplate::takes_tools) {
+            diagnostics.push(format!("requests with tools are rejected: {UNKNOWN_CALL_FORMAT}"));
+        }
+        let reasoning = template.as_ref().and_then(ChatTemplate::reasoning_syntax);
+        let (chats, reasons) = (template.is_some(), reasoning.is_some());
+        let info =
+            GeneratorInfo { context, slots, token_bytes, chats, calls_tools, reasons, diagnostics, files };
         let tokenizer = Arc::new(tokenizer);
         let closing = Arc::new(AtomicBool::new(false));
         let stopper = decoder.stopper();
@@ -250,8 +277,15 @@ impl Generator {
         let reader = Reader {
             tokenizer: Arc::clone(&tokenizer),
             template,
-            constraints: Constraints::new(Arc::clone(&tokenizer), end_tokens.clone(), schema_trial),
+            reasoning: reasoning.or_else(|| ReasoningSyntax::of_vocabulary(&tokenizer)),
+            is_reasoning_inline: config.is_reasoning_inline,
+            constraints: Constraints::new(
+                Arc::clone(&tokenizer),
+                end_tokens.clone(),
+                config.schema_trial.clone(),
+            ),
             sampling,
+            repeat_last_n,
             cache,
             unread: to_read,
             orders,
@@ -303,11 +337,35 @@ impl Generator {
         let (outcome, end) = oneshot::channel();
         let id = self.requests.fetch_add(1, Ordering::Relaxed);
         let seed = RandomState::new().hash_one(id);
-        match self.unread.try_send(PendingPrompt { id, request, seed, tokens, outcome, load }) {
-            Ok(()) => Ok(Generation { tokens: written, end }),
-            Err(TrySendError::Full(_)) => Err(busy()),
-            Err(TrySendError::Disconnected(_)) => Err(gone()),
-        }
+        let (start, keep_alive) = (Arc::default(), Arc::default());
+        let generation = Generation {
+            tokens: written,
+            end,
+            start: Arc::clone(&start),
+            keep_alive: Arc::clone(&keep_alive),
+        };
+        let prompt = PendingPrompt { id, request, seed, tokens, outcome, load, start, keep_alive };
+        self.enqueue(Work::Generate(Box::new(prompt))).map(|()| generation)
+    }
+
+    /// Answers the JSON `request` of `/tokenize` or `/detokenize`, in turn with the prompts. Dropping the future cancels it.
+    ///
+    /// # Errors
+    /// Too many wait. The future's error is what is wrong with the request.
+    pub fn tokenize(
+        &self,
+        request: Bytes,
+    ) -> Result<impl Future<Output = Result<Vec<u8>, Fault>> + use<>, Fault> {
+        let (responder, response) = oneshot::channel();
+        self.enqueue(Work::Tokenize(request, responder))?;
+        Ok(async { response.await.unwrap_or_else(|_| Err(gone())) })
+    }
+
+    fn enqueue(&self, work: Work) -> Result<(), Fault> {
+        self.unread.try_send(work).map_err(|error| match error {
+            TrySendError::Full(_) => busy(),
+            TrySendError::Disconnected(_) => gone(),
+        })
     }
 
     /// Keeps these until the model's thread has ended: who waits for that holds their other side.
@@ -347,12 +405,26 @@ fn text_thread(name: &str) -> thread::Builder {
 pub struct Generation {
     tokens: mpsc::Receiver<GeneratedToken>,
     end: oneshot::Receiver<Result<GenerationResult, Fault>>,
+    start: Arc<OnceLock<GenerationStart>>,
+    keep_alive: Arc<Notify>,
 }
 
 impl Generation {
     /// The next token; `None` when no more come. Cancel safe.
     pub async fn next(&mut self) -> Option<GeneratedToken> {
         self.tokens.recv().await
+    }
+
+    /// Notified about twice a second while the generation is paused for room in the KV cache and the model makes progress.
+    #[must_use]
+    pub fn keep_alive(&self) -> Arc<Notify> {
+        Arc::clone(&self.keep_alive)
+    }
+
+    /// What became of the prompt. Known once [`Self::next`] has returned.
+    #[must_use]
+    pub fn start(&self) -> GenerationStart {
+        self.start.get().copied().unwrap_or_default()
     }
 
     /// How it ended. Waits for the end, and passes over the tokens that were not read.

@@ -1,31 +1,46 @@
 //! The thread that reads prompts: a long one takes longer than a step of the model, or than the network can wait.
 
-use std::{sync::Arc, time::UNIX_EPOCH};
+use std::{
+    mem::take,
+    sync::{Arc, OnceLock},
+    time::UNIX_EPOCH,
+};
 
+use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender};
 use lineside_node_runtime::backend::Capacity;
-use lineside_wire::{Fault, FaultCode, Sampling};
-use tokio::sync::{mpsc, oneshot};
+use lineside_wire::{Dropped, Fault, FaultCode, Sampling};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::{
     FinishReason,
     answer_text::AnswerText,
-    constraint::{Calls, Constraint, Constraints, Grammar, ResponseFormat, grammar},
-    document::{self, Document},
+    constraint::{Constraint, Constraints, Grammar},
+    conversation::{Encoded, Encoder},
+    document::{self, Document, Options},
     gone,
+    reasoning::{ReasoningSplitter, ReasoningSyntax},
     request::{
-        GenerateRequest, GeneratedToken, GenerationResult, Prompt, Usage, answer_tokens, check_prompt,
-        invalid, sampling,
+        Ending, GenerateRequest, GeneratedToken, GenerationResult, GenerationStart, Prompt, Usage,
+        answer_tokens, check_prompt, invalid, sampling, unreadable,
     },
+    rules::Rules,
     running::RunningGenerations,
     sampling::Sampler,
     schedule::SlotRequest,
     stop::StopTexts,
-    template::{ChatTemplate, TemplateError},
-    tokens::{Detokenizer, EncodeError, TextTokenizer},
-    tools::{ToolCallParser, ToolChoice, offered},
+    template::{Chat, ChatTemplate},
+    tokenize,
+    tokens::{Detokenizer, TextTokenizer},
     worker::{Answer, Order},
 };
+
+/// What the thread is asked to do.
+pub(super) enum Work {
+    Generate(Box<PendingPrompt>),
+    /// A JSON request, and where its JSON response goes.
+    Tokenize(Bytes, oneshot::Sender<Result<Vec<u8>, Fault>>),
+}
 
 /// A request whose prompt nobody has looked at.
 pub(super) struct PendingPrompt {
@@ -36,6 +51,8 @@ pub(super) struct PendingPrompt {
     pub(super) tokens: mpsc::Sender<GeneratedToken>,
     pub(super) outcome: oneshot::Sender<Result<GenerationResult, Fault>>,
     pub(super) load: RunningGenerations,
+    pub(super) start: Arc<OnceLock<GenerationStart>>,
+    pub(super) keep_alive: Arc<Notify>,
 }
 
 /// What a request comes to once its prompt was looked at.
@@ -54,164 +71,181 @@ struct ToWrite {
     tokens_max: usize,
 }
 
-/// What decides which answers there can be.
-struct Rules {
-    /// A grammar, where it does not allow everything.
+/// What the prompt and the options of a request come to.
+struct Prepared {
+    /// `None` where it exceeds the context.
+    prompt: Option<Vec<u32>>,
     grammar: Option<Grammar>,
-    /// Where tools may be called, and the caller wants to know.
-    tool_calls: Option<ToolCallParser>,
+    text: AnswerText,
+    start: GenerationStart,
 }
 
 pub(super) struct Reader {
     pub(super) tokenizer: Arc<TextTokenizer>,
     pub(super) template: Option<ChatTemplate>,
+    /// The marks of the model's reasoning, if it has any.
+    pub(super) reasoning: Option<ReasoningSyntax>,
+    /// The model's settings keep reasoning in the text, whatever a request says.
+    pub(super) is_reasoning_inline: bool,
     pub(super) constraints: Constraints,
     pub(super) sampling: Sampling,
+    /// The window of the default repetition penalty.
+    pub(super) repeat_last_n: Option<i64>,
     pub(super) cache: Capacity,
-    pub(super) unread: Receiver<PendingPrompt>,
+    pub(super) unread: Receiver<Work>,
     pub(super) orders: Sender<Order>,
 }
 
 impl Reader {
     /// Works until nobody can send requests any more.
     pub(super) fn run(self) {
-        for PendingPrompt { id, request, seed, tokens, outcome, load } in &self.unread {
-            // A caller that leaves drops its `Generation`, and so does one whose timeout passes.
-            let is_cancelled = || outcome.is_closed();
-            if is_cancelled() {
-                continue;
-            }
-            match self.read(id, request, seed, &is_cancelled) {
-                Ok(Read::ToWrite(read)) => {
-                    let ToWrite { wish, sampler, constraint, text, usage, tokens_max } = *read;
-                    let _displaced =
-                        load.take(self.cache.usual().slots - self.cache.layout(wish.tokens()).slots);
-                    let answer =
-                        Answer { sampler, constraint, text, usage, tokens_max, tokens, outcome, _displaced };
-                    if let Err(refused) = self.orders.send(Order { wish, answer }) {
-                        drop(refused.into_inner().answer.outcome.send(Err(gone())));
-                    }
+        for work in &self.unread {
+            match work {
+                Work::Generate(prompt) => self.submit(*prompt),
+                Work::Tokenize(_, response) if response.is_closed() => {}
+                Work::Tokenize(request, response) => {
+                    let json = tokenize::answer(&self, &request, &|| response.is_closed());
+                    drop(response.send(json));
                 }
-                Ok(Read::Finished(finished)) => drop(outcome.send(Ok(finished))),
-                Err(fault) => drop(outcome.send(Err(fault))),
             }
+        }
+    }
+
+    /// Reads a prompt, and hands its request to the model's thread.
+    fn submit(&self, prompt: PendingPrompt) {
+        let PendingPrompt { id, request, seed, tokens, outcome, load, start, keep_alive } = prompt;
+        // A caller that leaves drops its `Generation`, and so does one whose timeout passes.
+        let is_cancelled = || outcome.is_closed();
+        if is_cancelled() {
+            return;
+        }
+        match self.read(id, request, seed, &start, &is_cancelled) {
+            Ok(Read::ToWrite(read)) => {
+                let ToWrite { wish, sampler, constraint, text, usage, tokens_max } = *read;
+                let displaced = load.take(wish.displaced(self.cache));
+                let answer = Answer {
+                    sampler,
+                    constraint,
+                    text,
+                    usage,
+                    tokens_max,
+                    tokens,
+                    outcome,
+                    keep_alive,
+                    displaced,
+                };
+                if let Err(refused) = self.orders.send(Order { wish, answer }) {
+                    drop(refused.into_inner().answer.outcome.send(Err(gone())));
+                }
+            }
+            Ok(Read::Finished(finished)) => drop(outcome.send(Ok(finished))),
+            Err(fault) => drop(outcome.send(Err(fault))),
         }
     }
 
     fn read(
         &self,
         id: u64,
-        request: GenerateRequest,
+        mut request: GenerateRequest,
         seed: u64,
+        started: &OnceLock<GenerationStart>,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Read, Fault> {
-        let GenerateRequest {
-            prompt,
-            max_tokens,
-            stop,
-            sampling: options,
-            logprobs,
-            caller,
-            priority,
-            asked_at,
-            response_format,
-            tool_choice,
-            tells_tool_calls,
-            begun,
-        } = request;
-        let chosen = sampling(options, self.sampling)?;
-        let asked_at = asked_at.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
-        let mut document = match prompt {
-            Prompt::Document(document) => document::read(&document).map_err(|error| unreadable(&error))?,
-            prompt => Document { prompt, response_format, tool_choice },
-        };
-        check_prompt(&document.prompt)?;
-        let Rules { grammar, tool_calls } = self.rules(&mut document, tells_tool_calls)?;
-        // An answer to messages is a text of its own.
-        let goes_on = !matches!(document.prompt, Prompt::Chat { .. });
-        // Another node may have room for what was begun elsewhere.
+        let chosen = sampling(request.sampling, self.sampling)?;
+        let mut document = self.document(&mut request)?;
+        let Prepared { prompt, grammar, mut text, start } =
+            self.prepare(&mut document, &request, is_cancelled)?;
+        let GenerateRequest { max_tokens, sampling: options, logprobs, caller, priority, begun, .. } =
+            request;
+        // Another node may be able to resume what was begun elsewhere.
         let is_begun = !begun.tokens.is_empty();
-        let no_room = |fault: Fault| {
+        let not_here = |fault: Fault| {
             if is_begun { Fault::new(FaultCode::ModelUnavailable, fault.message) } else { fault }
         };
-        let prompt = self.tokens_of(document.prompt, asked_at, is_cancelled)?;
-        let mut prompt = prompt.ok_or_else(|| no_room(overlong(self.cache.context)))?;
-        let last = prompt.last().filter(|_| goes_on);
-        let letters = last.map(|last| Detokenizer::behind(*last, &self.tokenizer)).unwrap_or_default();
-        let tokens_max = answer_tokens(prompt.len(), max_tokens, self.cache).map_err(no_room)?;
         self.check_tokens(&begun.tokens)?;
-        let answer_max = tokens_max
-            .checked_sub(begun.tokens.len())
-            .ok_or_else(|| no_room(invalid("the generation already has more tokens than were requested")))?;
+        let is_over = text.resume(&begun, &self.tokenizer);
+        if is_begun && begun.is_revised != start.is_revised && !text.has_skipped_reasoning() {
+            return Err(not_here(invalid(
+                "the generation was started by another release, or with other settings",
+            )));
+        }
+        started.get_or_init(|| start);
+        let mut prompt = prompt.ok_or_else(|| not_here(overlong(self.cache.context)))?;
+        let tokens_max = answer_tokens(prompt.len(), max_tokens, self.cache).map_err(not_here)?;
+        let answer_max = tokens_max.checked_sub(begun.tokens.len()).ok_or_else(|| {
+            not_here(invalid("the generation already has more tokens than max_tokens or the context allows"))
+        })?;
         let usage =
             Usage { prompt_tokens: prompt.len(), completion_tokens: begun.tokens.len(), ..Usage::default() };
         let constraint =
             grammar.map(|grammar| self.constraints.compile(grammar, &begun.tokens)).transpose()?;
-        let (mut text, is_over) =
-            AnswerText::begun(letters, StopTexts::new(stop), tool_calls, &begun, &self.tokenizer);
         let is_over = is_over || constraint.as_ref().is_some_and(Constraint::is_complete);
         // The other node had written all of it, and its last word was lost.
         if is_over || answer_max == 0 {
             let reason = if is_over { FinishReason::Stop } else { FinishReason::Length };
             return Ok(Read::Finished(text.finish(reason, usage, &self.tokenizer)));
         }
-        let sampler = Sampler::new(chosen, options.seed.unwrap_or(seed), logprobs, &prompt, &begun.tokens);
+        let window = self.repeat_last_n.filter(|_| options.repetition_penalty.is_none());
+        let penalties = document.options.penalties.or_window(window);
+        let seed = options.seed.unwrap_or(seed);
+        let sampler = Sampler::new(chosen, &penalties, seed, logprobs, &prompt, &begun.tokens);
         prompt.extend(begun.tokens);
         let wish = SlotRequest { id, prompt, answer_max, caller, priority };
         Ok(Read::ToWrite(Box::new(ToWrite { wish, sampler, constraint, text, usage, tokens_max })))
     }
 
-    /// What the answer may be. Takes the tools out of a prompt that are not to be called.
-    fn rules(&self, document: &mut Document, tells_tool_calls: bool) -> Result<Rules, Fault> {
-        let Document { prompt, response_format, tool_choice } = document;
-        let tools = match prompt {
-            Prompt::Chat { tools, .. } => tools,
-            Prompt::Text(_) | Prompt::Tokens(_) | Prompt::Document(_) => &mut None,
+    /// Takes the prompt out of a request, with the options that belong to it.
+    fn document(&self, request: &mut GenerateRequest) -> Result<Document, Fault> {
+        let mut document = match take(&mut request.prompt) {
+            Prompt::Document(document) => document::read(&document).map_err(|error| unreadable(&error))?,
+            prompt => Document {
+                prompt,
+                response_format: take(&mut request.response_format),
+                tool_choice: take(&mut request.tool_choice),
+                options: Options::default(),
+            },
         };
-        if *tool_choice == ToolChoice::None {
-            *tools = None;
+        check_prompt(&document.prompt)?;
+        document.options.penalties.check(self.tokenizer.vocabulary())?;
+        document.options.separates_reasoning &= !self.is_reasoning_inline;
+        let reasons = self.template.as_ref().and_then(ChatTemplate::reasoning_syntax).is_some();
+        if reasons && document.options.separates_reasoning {
+            document.reason_by_default();
         }
-        let tools = tools.as_deref().map(offered).unwrap_or_default();
-        if !tools.is_empty() && self.template.as_ref().is_some_and(|template| !template.takes_tools()) {
-            return Err(invalid("this model calls no tools: its chat template has no place for them"));
-        }
-        let syntax = self.template.as_ref().and_then(ChatTemplate::tool_syntax);
-        let (wanted, format): (Vec<_>, _) = match tool_choice {
-            ToolChoice::Required => (tools.iter().collect(), &ResponseFormat::Text),
-            ToolChoice::Named(name) => {
-                (tools.iter().filter(|tool| tool.name == *name).collect(), &ResponseFormat::Text)
-            }
-            // An answer in a format, or calls.
-            ToolChoice::Auto if syntax.is_some() && !matches!(response_format, ResponseFormat::Text) => {
-                (tools.iter().collect(), &*response_format)
-            }
-            ToolChoice::Auto | ToolChoice::None => (Vec::new(), &*response_format),
-        };
-        if matches!(tool_choice, ToolChoice::Required | ToolChoice::Named(_)) {
-            if wanted.is_empty() {
-                return Err(invalid("tool_choice asks for a tool that is not among the request's tools"));
-            }
-            if syntax.is_none() {
-                return Err(invalid(
-                    "this model calls no tools: its chat template shows no known way to write a call",
-                ));
-            }
-        }
-        let marks = syntax.map(|syntax| syntax.mark_tokens(&self.tokenizer)).unwrap_or_default();
-        let calls = syntax.filter(|_| !wanted.is_empty()).map(|syntax| Calls {
-            syntax,
-            marks: &marks,
-            tools: &wanted,
-            is_one: matches!(tool_choice, ToolChoice::Named(_)),
-        });
-        let grammar = grammar(format, calls).map_err(invalid)?;
-        let is_told = tells_tool_calls && !tools.is_empty();
-        let tool_calls =
-            syntax.filter(|_| is_told).map(|syntax| ToolCallParser::new(syntax, marks.clone(), &tools));
-        Ok(Rules { grammar, tool_calls })
+        Ok(document)
     }
 
-    fn check_tokens(&self, tokens: &[u32]) -> Result<(), Fault> {
+    fn prepare(
+        &self,
+        document: &mut Document,
+        request: &GenerateRequest,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Prepared, Fault> {
+        let tokenizer = &*self.tokenizer;
+        let mut rules = Rules::new(document, request.tells_tool_calls, self.template.as_ref(), tokenizer)?;
+        let encode = |ending| self.encode(document, ending, request, is_cancelled);
+        let has_fixed_form = rules.has_fixed_form();
+        // A fixed form is that of a whole message, and some templates cannot continue one: a new one begins then.
+        let implies_prefill = document.implies_prefill() && !has_fixed_form;
+        let prefill = implies_prefill.then(|| encode(Ending::ContinueFinalMessage)).and_then(Result::ok);
+        let is_prefilled = prefill.is_some();
+        let Encoded { tokens, reasoning, is_continued, dropped_messages } =
+            prefill.map_or_else(|| encode(document.options.ending.unwrap_or_default()), Ok)?;
+        let splitter = reasoning.and_then(|reasoning| rules.allow_reasoning(document, reasoning, tokenizer));
+        let Rules { grammar, tool_calls, has_dropped_tools, .. } = rules;
+        let messages = u32::try_from(dropped_messages).unwrap_or(u32::MAX);
+        let start = GenerationStart {
+            dropped: Dropped { tools: has_dropped_tools, messages },
+            is_revised: is_prefilled || splitter.as_ref().is_some_and(ReasoningSplitter::separates),
+        };
+        let last = tokens.as_ref().and_then(|tokens| tokens.last()).filter(|_| is_continued);
+        let letters = last.map(|last| Detokenizer::behind(*last, tokenizer)).unwrap_or_default();
+        let stops = StopTexts::new(request.stop.clone());
+        let text = AnswerText::new(letters, stops, splitter, tool_calls, has_fixed_form);
+        Ok(Prepared { prompt: tokens, grammar, text, start })
+    }
+
+    pub(super) fn check_tokens(&self, tokens: &[u32]) -> Result<(), Fault> {
         let vocabulary = self.tokenizer.vocabulary();
         match tokens.iter().find(|token| vocabulary <= **token as usize) {
             Some(token) => Err(invalid(format!("there is no token {token}: the model has {vocabulary}"))),
@@ -219,50 +253,46 @@ impl Reader {
         }
     }
 
-    /// Tokenises a prompt; `None` where it was found to exceed the context before all of it was tokenised.
-    fn tokens_of(
+    fn encode(
         &self,
-        prompt: Prompt,
-        asked_at: u64,
+        document: &Document,
+        ending: Ending,
+        request: &GenerateRequest,
         is_cancelled: &dyn Fn() -> bool,
-    ) -> Result<Option<Vec<u32>>, Fault> {
-        let (text, is_whole) = match prompt {
+    ) -> Result<Encoded, Fault> {
+        let encoder = Encoder {
+            tokenizer: &self.tokenizer,
+            syntax: self.reasoning,
+            is_reasoning_off: document.is_reasoning_off(),
+            context: self.cache.context,
+            is_cancelled,
+        };
+        match &document.prompt {
             Prompt::Document(_) => unreachable!("a document has been read"),
-            Prompt::Tokens(tokens) => return self.check_tokens(&tokens).map(|()| Some(tokens)),
-            Prompt::Text(text) => (text, true),
-            Prompt::Chat { messages, tools, template_options } => {
+            Prompt::Tokens(tokens) => {
+                self.check_tokens(tokens).map(|()| Encoded::plain(Some(tokens.clone())))
+            }
+            Prompt::Text(text) => encoder.text(text, true).map(Encoded::plain),
+            Prompt::Chat { messages, tools, template_options: options } => {
                 let template = self
                     .template
                     .as_ref()
                     .ok_or_else(|| invalid("this model has no chat template: send a prompt, not messages"))?;
-                match template.render(&messages, tools.as_deref(), &template_options, asked_at, is_cancelled)
-                {
-                    // The template has written the marks around the text.
-                    Ok(text) => (text, false),
-                    Err(TemplateError::Cancelled) => return Err(cancelled()),
-                    Err(error) => return Err(invalid(error.to_string())),
+                let now =
+                    request.asked_at.unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+                let chat = Chat { messages, tools: tools.as_deref(), options, ending, now };
+                if document.options.may_drop_messages {
+                    encoder.latest(template, &chat, request.max_tokens)
+                } else {
+                    encoder.chat(template, &chat)
                 }
             }
-        };
-        match self.tokenizer.encode_bounded(&text, is_whole, self.cache.context, is_cancelled) {
-            Ok(tokens) => Ok(Some(tokens)),
-            Err(EncodeError::TooLong) => Ok(None),
-            Err(EncodeError::Cancelled) => Err(cancelled()),
-            Err(EncodeError::Failed(error)) => Err(unreadable(&error)),
         }
     }
-}
-
-fn cancelled() -> Fault {
-    Fault::new(FaultCode::Cancelled, "the request was cancelled while its prompt was tokenized")
 }
 
 fn overlong(context: usize) -> Fault {
     invalid(format!(
         "the prompt has more than {context} tokens, and the model's context ends at {context}: shorten it"
     ))
-}
-
-fn unreadable(error: &str) -> Fault {
-    invalid(format!("the prompt cannot be read: {error}"))
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lineside_node_runtime::backend::Capacity;
-use lineside_wire::{Fault, FaultCode, FinishReason, Sampling, ToolCall};
+use lineside_wire::{Dropped, Fault, FaultCode, FinishReason, Sampling, ToolCall};
 use serde_json::value::RawValue;
 
 use crate::{constraint::ResponseFormat, sampling::SamplerParams, tools::ToolChoice};
@@ -25,7 +25,7 @@ const ROLES: [&str; 5] = ["system", "developer", "user", "assistant", "tool"];
 pub struct GenerateRequest {
     /// What it follows.
     pub prompt: Prompt,
-    /// Most tokens of the answer; `None` is as many as the node has room for.
+    /// Most tokens of the answer, which also ends with the context. `None` is up to half of the KV cache.
     pub max_tokens: Option<usize>,
     /// Texts that end the answer and are no part of it.
     pub stop: Vec<String>,
@@ -56,6 +56,18 @@ pub struct ResumePoint {
     pub tokens: Vec<u32>,
     /// How much text its caller has, in bytes: what the last tokens say may have been held back.
     pub text_bytes: usize,
+    /// Whether the node that generated them read them differently from an older release: see [`GenerationStart`].
+    pub is_revised: bool,
+}
+
+/// What is known of a generation once its prompt has been read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GenerationStart {
+    /// What was left out of the prompt.
+    pub dropped: Dropped,
+    /// Whether an older release may read the same tokens differently: it separates no reasoning, and begins a new message
+    /// after a final one of the assistant.
+    pub is_revised: bool,
 }
 
 /// Further variables of a chat template, by their names.
@@ -87,6 +99,18 @@ impl Default for Prompt {
     }
 }
 
+/// How the prompt of a conversation ends.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// With the beginning of a new message of the assistant.
+    #[default]
+    GenerationPrompt,
+    /// Inside the last message, which the model continues.
+    ContinueFinalMessage,
+    /// After the last message.
+    Bare,
+}
+
 /// A message of a conversation.
 #[derive(Clone, Debug, Default)]
 pub struct ChatMessage {
@@ -94,6 +118,8 @@ pub struct ChatMessage {
     pub role: String,
     /// Its text.
     pub content: String,
+    /// The model's reasoning before that text, for the template.
+    pub reasoning: Option<String>,
     /// Who wrote it, or which tool.
     pub name: Option<String>,
     /// What the model called: a JSON list, for the template.
@@ -116,10 +142,14 @@ pub struct GeneratedToken {
     pub token: u32,
     /// The text that is known with it: none where a letter is not whole yet, or a stop text may have begun.
     pub text: String,
+    /// The reasoning that is known with it, where that is separated. It comes before `text`.
+    pub reasoning: String,
     /// Where that was asked for.
     pub logprobs: Option<Logprobs>,
     /// The calls of tools that are whole with it.
     pub tool_calls: Vec<ToolCall>,
+    /// The response has begun without the reasoning that would have been separated. Every release reads that alike.
+    pub has_skipped_reasoning: bool,
 }
 
 /// How likely a token was to the model, and what else could have come.
@@ -149,6 +179,10 @@ pub struct LikelyToken {
 pub struct GenerationResult {
     /// Text that was held back.
     pub text: String,
+    /// Reasoning that was held back.
+    pub reasoning: String,
+    /// Tokens of the whole reasoning, with its marks.
+    pub reasoning_tokens: usize,
     /// Calls of tools that are whole with the end.
     pub tool_calls: Vec<ToolCall>,
     /// Why it ended.
@@ -255,10 +289,10 @@ pub(crate) fn check_prompt(prompt: &Prompt) -> Result<(), Fault> {
     Ok(())
 }
 
-/// How many tokens the answer may have.
+/// How many tokens the answer may have: `max_tokens` is an upper bound, and so is the context.
 ///
 /// # Errors
-/// The context has no room.
+/// The context has no room for one.
 pub(crate) fn answer_tokens(
     prompt: usize,
     max_tokens: Option<usize>,
@@ -274,22 +308,18 @@ pub(crate) fn answer_tokens(
             "the prompt has {prompt} tokens, and the model's context ends at {context}: shorten it"
         )));
     }
-    match max_tokens {
-        Some(wanted) if wanted > room => Err(invalid(format!(
-            "max_tokens is {wanted}, but after the prompt's {prompt} tokens the model's context of {context} \
-             has room for {room}"
-        ))),
-        Some(wanted) => Ok(wanted),
-        // Most callers name no number: with all the room, each of them would have the cache alone.
-        None => {
-            let usual = cache.usual().slot_tokens;
-            Ok(usual.saturating_sub(prompt).max(usual.div_ceil(2)).min(room))
-        }
-    }
+    // Most callers name no limit, and a model that repeats itself would end up with the cache alone.
+    let half = cache.layout(cache.tokens / 2).slot_tokens;
+    let default = half.saturating_sub(prompt).max(cache.usual().slot_tokens.div_ceil(2));
+    Ok(max_tokens.unwrap_or(default).min(room))
 }
 
 pub(crate) fn invalid(text: impl Into<String>) -> Fault {
     Fault::new(FaultCode::InvalidParams, text)
+}
+
+pub(crate) fn unreadable(error: &str) -> Fault {
+    invalid(format!("the prompt cannot be read: {error}"))
 }
 
 #[cfg(test)]
@@ -325,17 +355,15 @@ mod tests {
     fn an_answer_without_a_limit_leaves_the_cache_to_others_too() {
         let cache = Capacity::new(8, 32_000, 16_000);
         let tokens = [100, 1500, 9000, 15_900].map(|prompt| answer_tokens(prompt, None, cache).unwrap());
-        assert_eq!(tokens, [1900, 1000, 1000, 100]);
+        assert_eq!(tokens, [7900, 6500, 1000, 100]);
         assert_eq!(answer_tokens(100, Some(15_900), cache), Ok(15_900));
     }
 
     #[test]
-    fn an_answer_has_room_in_the_context_or_is_refused() {
+    fn max_tokens_is_clamped_to_the_context() {
         let cache = Capacity::new(8, 100, 800);
-        assert_eq!(answer_tokens(10, None, cache), Ok(90));
-        assert_eq!(answer_tokens(10, Some(90), cache), Ok(90));
-        assert!(answer_tokens(10, Some(91), cache).unwrap_err().message.contains("has room for 90"));
-        assert!(answer_tokens(10, Some(usize::MAX), cache).is_err());
+        let limits = [Some(5), Some(90), Some(91), Some(usize::MAX), None];
+        assert_eq!(limits.map(|max| answer_tokens(10, max, cache).unwrap()), [5, 90, 90, 90, 90]);
         assert!(answer_tokens(100, Some(1), cache).unwrap_err().message.contains("shorten it"));
         assert!(answer_tokens(0, Some(1), cache).is_err());
     }

@@ -1,6 +1,8 @@
 //! Texts of many callers on a toy model, whose next token follows from all tokens of its slot.
 
+mod chat;
 mod forms;
+mod growth;
 
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
@@ -30,6 +32,13 @@ fn following(tokens: &[u32]) -> u32 {
     if is_over { END } else { u32::from(b'a') + u32::try_from(number >> 8 & 15).unwrap() }
 }
 
+/// In a text `!SCRIPT$...^`, what follows the `^` is the script.
+fn scripted(tokens: &[u32]) -> u32 {
+    let script = tokens[1..].split(|token| *token == u32::from(b'$')).next().unwrap();
+    let said = tokens.rsplit(|token| *token == u32::from(b'^')).next().unwrap();
+    script.get(said.len()).copied().unwrap_or(END)
+}
+
 /// How likely each token is. Behind a `?` the toy model has no plan at all.
 fn likely(tokens: &[u32]) -> Vec<f32> {
     let chance = |token: usize| {
@@ -41,7 +50,8 @@ fn likely(tokens: &[u32]) -> Vec<f32> {
         return (0..VOCABULARY).map(chance).collect();
     }
     let mut values = vec![0.0; VOCABULARY];
-    values[following(tokens) as usize] = 5.0;
+    let next = if tokens[0] == u32::from(b'!') { scripted(tokens) } else { following(tokens) };
+    values[next as usize] = 5.0;
     values
 }
 
@@ -146,6 +156,7 @@ impl Line {
                 context: CONTEXT,
                 end_tokens: vec![END],
                 sampling: Sampling::default(),
+                repeat_last_n: None,
             },
             tokenizer: bytes(),
             template: template.map(|source| ChatTemplate::new(source, Marks::default()).unwrap()),
@@ -162,7 +173,12 @@ impl Line {
             fails_in: Arc::clone(&fails_in),
             gate: Arc::clone(&gate),
         };
-        Self { generator: Generator::start(folder, Box::new(toy), None).unwrap(), fails_in, gate }
+        Self {
+            generator: Generator::start(folder, Box::new(toy), &GeneratorConfig::new(PathBuf::new()))
+                .unwrap(),
+            fails_in,
+            gate,
+        }
     }
 
     fn ask(&self, prompt: &str, max_tokens: usize) -> Generation {
@@ -259,14 +275,14 @@ async fn who_leaves_makes_room_at_once() {
 async fn a_long_text_counts_in_the_load_for_the_slots_that_it_displaces() {
     let line = Line::with(Capacity::new(4, CONTEXT, CONTEXT), None);
     let load = RunningGenerations::default();
-    let held = line.gate.lock().await;
-    let long = GenerateRequest { max_tokens: Some(400), ..request(">") };
+    let (held, prompt) = (line.gate.lock().await, ">".repeat(400));
+    let long = GenerateRequest { max_tokens: Some(50), ..request(&prompt) };
     let long = line.generator.generate_counted(long, load.clone()).unwrap();
     // Prompts are looked at in turn, and this one is refused.
     assert!(line.send(request("")).unwrap().finish().await.is_err());
     assert_eq!(load.count(), 2, "two rows of 500 tokens, in the place of four");
     drop(held);
-    assert_eq!(whole(long).await, alone(">", 400));
+    assert_eq!(whole(long).await, alone(&prompt, 50));
     load.until_none().await;
 }
 
@@ -302,7 +318,6 @@ async fn requests_that_make_no_sense_are_refused_in_words() {
         (request(""), "the prompt is empty"),
         (request(&"x".repeat(CONTEXT)), "shorten it"),
         (request(&"x".repeat(4 << 20)), "has more than 1000 tokens"),
-        (GenerateRequest { max_tokens: Some(CONTEXT), ..request("x") }, "has room for 999"),
         (GenerateRequest { max_tokens: Some(0), ..request("x") }, "max_tokens is 0"),
         (GenerateRequest { prompt: chat, ..request("") }, "no chat template"),
         (GenerateRequest { prompt: Prompt::Tokens(vec![1, 257]), ..request("") }, "no token 257"),
@@ -314,11 +329,11 @@ async fn requests_that_make_no_sense_are_refused_in_words() {
         assert_eq!(fault.code, FaultCode::InvalidParams);
         assert!(fault.message.contains(words), "{fault}");
         // Gateways route on the wording of these faults, also those of other releases.
-        let is_context = ["shorten it", "has more than 1000 tokens", "has room for 999"].contains(&words);
+        let is_context = ["shorten it", "has more than 1000 tokens"].contains(&words);
         assert_eq!(lineside_gateway_upstream::is_context_fault(&fault), is_context, "{fault}");
     }
     // To the last place of the context, and not further.
-    let last = line.send(request(&format!(">{}", "x".repeat(CONTEXT - 11)))).unwrap();
+    let last = line.ask(&format!(">{}", "x".repeat(CONTEXT - 11)), usize::MAX);
     let finished = last.finish().await.unwrap();
     assert_eq!((finished.reason, finished.usage.completion_tokens), (FinishReason::Length, 10));
 }

@@ -248,7 +248,9 @@ impl Worker {
         let Piece { text, reasoning, tool_calls, is_over } = answer.text.push(token, &self.tokenizer);
         let is_complete = answer.constraint.as_ref().is_some_and(Constraint::is_complete);
         let logprobs = told(&logprobs, &self.tokenizer);
-        match answer.tokens.try_send(GeneratedToken { token, text, reasoning, logprobs, tool_calls }) {
+        let has_skipped_reasoning = answer.text.has_skipped_reasoning();
+        let item = GeneratedToken { token, text, reasoning, logprobs, tool_calls, has_skipped_reasoning };
+        match answer.tokens.try_send(item) {
             Ok(()) if is_over || is_complete => Next::Over(Ok(FinishReason::Stop)),
             Ok(()) if answer.usage.completion_tokens == answer.tokens_max => {
                 Next::Over(Ok(FinishReason::Length))

@@ -31,8 +31,8 @@ pub(crate) use file::{settings_files, settings_place};
 pub use folder::Folder;
 pub use rollout::{RolloutShare, RolloutStep, RolloutSteps};
 pub use serving::{
-    Batching, BatchingMode, Cache, Execution, Generate, ModelLimits, Optimization, Sequence, Span, State,
-    Versions, VersionsWord, Warmup,
+    Batching, BatchingMode, Cache, Execution, Generate, ModelLimits, Optimization, ReasoningFormat, Sequence,
+    Span, State, Versions, VersionsWord, Warmup,
 };
 pub(crate) use serving::{Instances, QueueSettings};
 

@@ -15,7 +15,7 @@ use lineside_node_runtime::{
     validation::ValidationResult,
 };
 use lineside_node_tasks::Tasks;
-use lineside_wire::{Datatype, EngineInfo, TensorSpec, TextModel};
+use lineside_wire::{Datatype, EngineInfo, TEXT_REVISION, TensorSpec, TextModel};
 
 use crate::{
     opening::{ModelOpener, ReadyVersion},
@@ -46,7 +46,7 @@ impl ModelOpener {
         let config =
             GeneratorConfig::from_settings(&self.library, &settings, threading, self.schema_trial.clone());
         let generator = Generator::open(folder, &config).map_err(|error| error.to_string())?;
-        let GeneratorInfo { context, slots, token_bytes, chats, calls_tools, diagnostics, files: _ } =
+        let GeneratorInfo { context, slots, token_bytes, chats, calls_tools, reasons, diagnostics, files: _ } =
             generator.info();
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
         let info = EngineInfo {
@@ -68,6 +68,8 @@ impl ModelOpener {
                 chats: *chats,
                 keeps_schemas: true,
                 calls_tools: *calls_tools,
+                reasons: *reasons,
+                revision: TEXT_REVISION,
             }),
             ..EngineInfo::default()
         };

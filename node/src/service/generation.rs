@@ -7,8 +7,8 @@ use std::{
 
 use lineside_mesh::{Incoming, NotSent, Responder, Served};
 use lineside_node_generation::{
-    GenerateRequest, GeneratedToken, Generation, GenerationResult, LikelyToken, Prompt, ResumePoint,
-    RunningGenerations, SlotPermit,
+    GenerateRequest, GeneratedToken, Generation, GenerationResult, GenerationStart, LikelyToken, Prompt,
+    ResumePoint, RunningGenerations, SlotPermit,
 };
 use lineside_node_repository::digest::Sha256;
 use lineside_node_tasks::Run;
@@ -33,7 +33,7 @@ impl NodeState {
             let begun = params.begun.as_deref().filter(|_| params.version.is_none());
             let same = begun.and_then(|begun| {
                 let mut all = self.loaded_models.serving().into_iter();
-                all.find(|model| model.id.name == params.model && files(model) == begun.files)
+                all.find(|model| model.id.name == params.model && is_revised(model, &begun.files).is_some())
             });
             let model = same.map_or_else(|| self.loaded_models.find(&params.model, params.version), Ok)?;
             let generation = begin(&model, params, &call, &self.texts)?;
@@ -52,7 +52,6 @@ impl NodeState {
     fn send(self: &Arc<Self>, model: Arc<Model>, generation: Generation, call: Incoming) -> Served {
         let text = Text {
             node_state: Arc::downgrade(self),
-            files: Some(files(&model)),
             model,
             arrived: call.arrived,
             first: None,
@@ -83,7 +82,8 @@ fn begin(
     })?;
     let sampling = params.sampling();
     let begun = params.begun.unwrap_or_default();
-    if !begun.tokens.is_empty() && begun.files != files(model) {
+    let is_revised = is_revised(model, &begun.files);
+    if !begun.tokens.is_empty() && is_revised.is_none() {
         let text = format!("the files of {} differ from those that started the generation", model.id.name);
         return Err(Fault::new(FaultCode::ModelUnavailable, text));
     }
@@ -101,16 +101,24 @@ fn begin(
         begun: ResumePoint {
             tokens: begun.tokens,
             text_bytes: usize::try_from(begun.text_bytes).unwrap_or(usize::MAX),
+            is_revised: is_revised.unwrap_or_default(),
         },
         ..GenerateRequest::default()
     };
     generator.generate_counted(request, load.clone())
 }
 
-/// The hash of all files that decide what a text becomes.
-fn files(model: &Model) -> String {
+/// The hash of all files that decide what a text becomes. Older releases know only the one without the salt, so they neither
+/// resume a generation that they would read differently, nor have theirs resumed as one.
+fn files(model: &Model, is_revised: bool) -> String {
     let beside = model.generator.as_ref().map_or("", |generator| &generator.info().files);
-    Sha256::of([&model.info.sha256, beside].concat().as_bytes())
+    let salt = if is_revised { "revision 1" } else { "" };
+    Sha256::of([&model.info.sha256, beside, salt].concat().as_bytes())
+}
+
+/// Whether a hash of [`files`] has the salt; `None` where it is not of this model.
+fn is_revised(model: &Model, hash: &str) -> Option<bool> {
+    [false, true].into_iter().find(|is_revised| files(model, *is_revised) == hash)
 }
 
 /// A text on its way to its caller. Dropped where that leaves, and the text ends with it.
@@ -121,8 +129,6 @@ struct Text {
     arrived: Instant,
     /// When the first token came.
     first: Option<Instant>,
-    /// Told in the first item.
-    files: Option<String>,
     patience: Duration,
     _running: SlotPermit,
 }
@@ -168,12 +174,23 @@ impl Text {
     }
 
     async fn send_all(&mut self, mut generation: Generation, reply: &mut Responder) -> Result<(), Stop> {
+        let keep_alive = generation.keep_alive();
         loop {
-            let next = timeout(self.patience, generation.next()).await;
-            let Some(GeneratedToken { token, text, logprobs, tool_calls }) = next.map_err(|_| self.late())?
+            let next = tokio::select! {
+                biased;
+                next = timeout(self.patience, generation.next()) => next,
+                // An empty item restarts the caller's timeout too.
+                () = keep_alive.notified(), if self.first.is_some() => {
+                    self.pass(&GeneratedItem::default(), reply).await?;
+                    continue;
+                }
+            };
+            let Some(GeneratedToken { token, text, reasoning, logprobs, tool_calls, has_skipped_reasoning }) =
+                next.map_err(|_| self.late())?
             else {
                 break;
             };
+            let blank = self.blank_item(generation.start(), has_skipped_reasoning);
             self.first.get_or_insert_with(Instant::now);
             let told = logprobs.into_iter().flat_map(|told| [told.chosen].into_iter().chain(told.likeliest));
             let told = told.map(|LikelyToken { token, text, bytes, logprob }| TokenLogprob {
@@ -182,12 +199,12 @@ impl Text {
                 bytes,
                 logprob,
             });
-            let files = self.files.take();
             let logprobs = told.collect();
-            let item = GeneratedItem { text, token: Some(token), logprobs, tool_calls, files, end: None };
+            let item = GeneratedItem { text, reasoning, token: Some(token), logprobs, tool_calls, ..blank };
             self.pass(&item, reply).await?;
         }
-        let GenerationResult { text, tool_calls, reason, usage } =
+        let blank = self.blank_item(generation.start(), false);
+        let GenerationResult { text, reasoning, reasoning_tokens, tool_calls, reason, usage } =
             generation.finish().await.map_err(Stop::Fault)?;
         let count = |tokens: usize| u32::try_from(tokens).unwrap_or(u32::MAX);
         let end = GeneratedEnd {
@@ -196,9 +213,18 @@ impl Text {
             cached_tokens: count(usage.cached_tokens),
             completion_tokens: count(usage.completion_tokens),
         };
-        let files = self.files.take();
-        let item = GeneratedItem { text, tool_calls, files, end: Some(end), ..GeneratedItem::default() };
+        let reasoning_tokens = count(reasoning_tokens);
+        let item = GeneratedItem { text, reasoning, reasoning_tokens, tool_calls, end: Some(end), ..blank };
         self.pass(&item, reply).await
+    }
+
+    /// An item without content. The first one tells what generates the text, and from which prompt.
+    fn blank_item(&self, start: GenerationStart, has_skipped_reasoning: bool) -> GeneratedItem {
+        if self.first.is_some() {
+            return GeneratedItem::default();
+        }
+        let files = files(&self.model, start.is_revised && !has_skipped_reasoning);
+        GeneratedItem { files: Some(files), dropped: start.dropped, ..GeneratedItem::default() }
     }
 
     /// Hands an item over. One who does not read it keeps nothing for ever.

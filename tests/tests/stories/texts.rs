@@ -289,7 +289,6 @@ async fn what_makes_no_sense_is_refused_and_the_texts_of_others_go_on() {
     for (path, body, words) in [
         ("/v1/completions", prompt(json!({"prompt": "a".repeat(CONTEXT)})), "shorten it"),
         ("/v1/completions", prompt(json!({"max_tokens": 0})), "max_tokens"),
-        ("/v1/completions", prompt(json!({"max_tokens": 1_000_000_000})), "has room for"),
         ("/v1/completions", prompt(json!({"stop": "x".repeat(10_000)})), "10000 bytes"),
         ("/v1/chat/completions", role("robot"), "is not a message role"),
         // The template's own words.
@@ -340,6 +339,6 @@ async fn a_text_may_have_the_whole_cache_and_short_ones_share_it() {
         let prompt = "~".repeat(prompt);
         client.generate("talk").prompt(&prompt).patience(PATIENCE).send().await.unwrap().end.completion_tokens
     };
-    let written = join_all([24, 3000, 124, 4000, 224].map(ask)).await;
-    assert_eq!(written, [1000, 512, 900, 96, 800], "without max_tokens, nobody takes all");
+    let written = join_all([24, 3000, 4000].map(ask)).await;
+    assert_eq!(written, [4072, 1096, 96], "without max_tokens, each has up to half of the cache");
 }

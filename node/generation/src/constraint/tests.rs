@@ -13,7 +13,10 @@ use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
 use super::*;
-use crate::{sampling::SamplerParams, test_tokenizer::bytes_file};
+use crate::{
+    sampling::{Penalties, SamplerParams},
+    test_tokenizer::bytes_file,
+};
 
 /// Makes this test binary the child process that prepares a schema.
 const CHILD: &str = "LINESIDE_TEST_SCHEMA";
@@ -55,7 +58,7 @@ fn compiled(constraints: &Constraints, schema: &Value) -> Result<Constraint, Fau
 
 /// Writes a text token by token, as a model does that likes nothing else; and how long each choice took.
 fn write(constraint: &mut Constraint, tokens: &[u32], vocabulary: usize) -> Result<Vec<Duration>, Fault> {
-    let mut sampler = Sampler::new(SamplerParams::default(), 0, None, &[], &[]);
+    let mut sampler = Sampler::new(SamplerParams::default(), &Penalties::default(), 0, None, &[], &[]);
     let choose = |token: &u32| {
         let mut logits = vec![0.0; vocabulary];
         logits[*token as usize] = 9.0;

@@ -104,6 +104,7 @@ async fn an_answer_goes_on_in_its_form_at_another_node() {
         let begun = ResumePoint {
             tokens: begun.iter().map(|token| token.token).collect(),
             text_bytes: begun.iter().map(|token| token.text.len()).sum(),
+            is_revised: false,
         };
         let request = GenerateRequest { begun, ..warm("?", schema(&report())) };
         let rest: String = rest.iter().map(|token| token.text.as_str()).collect();
@@ -133,7 +134,13 @@ async fn a_schema_that_cannot_be_met_is_refused_before_anything_is_written() {
 }
 
 /// Templates that show how each family calls tools.
-const TEMPLATES: [&str; 3] = ["?<tool_call>", "?[TOOL_CALLS]", "?{# \"parameters\": dictionary #}"];
+const TEMPLATES: [&str; 5] = [
+    "?<tool_call>",
+    "?[TOOL_CALLS]",
+    "?<|python_tag|>",
+    "?[TOOL_CALLS][ARGS]",
+    "?<tool_call><function=<parameter=",
+];
 
 fn tools() -> Option<Box<RawValue>> {
     let function =
@@ -147,7 +154,7 @@ async fn a_tool_that_must_be_called_is_called_with_what_it_takes() {
     for template in TEMPLATES {
         let line = Line::with_template(2, Some(template));
         for (number, tool_choice) in
-            (0..12).zip([ToolChoice::Required, ToolChoice::Named("send".to_owned())].iter().cycle())
+            (0..6).zip([ToolChoice::Required, ToolChoice::Named("send".to_owned())].iter().cycle())
         {
             let prompt = Prompt::Chat {
                 messages: vec![ChatMessage::new("user", "x")],

@@ -316,11 +316,30 @@ pub struct Generate {
     pub threads: Option<u32>,
     /// Whether they spin while a token is computed. Default: as measured at load.
     pub spinning: Option<bool>,
+    /// Where responses have the model's reasoning. Default: separate.
+    pub reasoning: Option<ReasoningFormat>,
+}
+
+/// Where a response has a model's reasoning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ReasoningFormat {
+    /// In a field of its own, where the protocol has one.
+    Separate,
+    /// In the text, as the model wrote it.
+    Inline,
 }
 
 impl Default for Generate {
     fn default() -> Self {
-        Self { texts_max: 8, tokens_max: None, cache_bytes_max: 4 << 30, threads: None, spinning: None }
+        Self {
+            texts_max: 8,
+            tokens_max: None,
+            cache_bytes_max: 4 << 30,
+            threads: None,
+            spinning: None,
+            reasoning: None,
+        }
     }
 }
 

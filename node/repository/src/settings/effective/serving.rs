@@ -224,7 +224,9 @@ fn cache(Cache { bytes_max, lifetime }: &Cache) -> Vec<Row> {
     ]
 }
 
-fn generate(Generate { texts_max, tokens_max, cache_bytes_max, threads, spinning }: &Generate) -> Vec<Row> {
+fn generate(
+    Generate { texts_max, tokens_max, cache_bytes_max, threads, spinning, reasoning }: &Generate,
+) -> Vec<Row> {
     vec![
         row("texts_max", texts_max, "Concurrent generations, 1 to 64. More than 8 adds little throughput."),
         open(
@@ -248,6 +250,13 @@ fn generate(Generate { texts_max, tokens_max, cache_bytes_max, threads, spinning
             "as measured at load",
             "false",
             "Whether threads spin within a token. Faster for small models, but uses more CPU.",
+        ),
+        open(
+            "reasoning",
+            written(reasoning),
+            "separate",
+            "\"inline\"",
+            "`separate` returns reasoning in a field of its own; `inline` leaves it in the text.",
         ),
     ]
 }
