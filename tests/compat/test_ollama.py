@@ -95,7 +95,6 @@ def test_texts_become_vectors(client):
         ({"options": {"temperature": -1}}, "temperature"),
         ({"options": {"mirostat": 2}}, "mirostat"),
         ({"options": {"typical_p": 0.5}}, "typical_p"),
-        ({"messages": [], "keep_alive": 0}, "lineside models unload talk"),
     ],
 )
 def test_what_is_not_served_is_refused_in_words(client, options, words):

@@ -74,6 +74,7 @@ def test_list_and_ps_have_every_model(ollama):
     assert len(rows) == 2 and all(re.search(r"100% CPU\s+8192\s+Forever", row) for row in rows)
 
 
-def test_commands_that_manage_models_point_to_lineside(ollama):
+def test_models_are_managed_by_lineside_alone(ollama):
     assert "lineside models" in ollama("run", "missing", "Hi", fails=True)
-    assert "lineside models unload plain" in ollama("stop", "plain", fails=True)
+    ollama("stop", "plain")
+    assert "plain" in ollama("ps")

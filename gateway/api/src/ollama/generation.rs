@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::stream;
 use http::StatusCode;
 use lineside_gateway_core::{
-    errors::{Rejection, invalid},
+    errors::Rejection,
     inference::{FinishedGeneration, Generation, GenerationRequest},
     lenient,
     request_context::RequestContext,
@@ -27,13 +27,6 @@ pub(super) async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<H
     let shared = Arc::clone(ctx.shared());
     let inference = ctx.inference()?.local_only(request.common.local_only);
     let model = inference.language_model(Some(&request.common.model), None)?;
-    if request.unloads() {
-        // Other callers share the model, so the permission to run it is not enough to unload it.
-        let name = &model.name;
-        let text =
-            format!("{name} stays loaded, since the cluster shares it: use `lineside models unload {name}`");
-        return Err(invalid(text).into());
-    }
     let options = request.options(&model.capabilities, model.has_route)?;
     let begun = Instant::now();
     let mut head = Head { form, model: request.common.model.to_string(), shared, begun, first: begun };

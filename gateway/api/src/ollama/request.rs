@@ -41,8 +41,7 @@ pub(super) struct Common<'a> {
     format: Option<&'a RawValue>,
     #[serde(default, borrow)]
     think: Option<&'a RawValue>,
-    #[serde(default, borrow)]
-    keep_alive: Option<&'a RawValue>,
+
     logprobs: Option<bool>,
     #[serde(default, deserialize_with = "lenient::whole")]
     top_logprobs: Option<u8>,
@@ -118,16 +117,6 @@ impl<'a> Request<'a> {
             }
             Input::Generate { prompt, .. } => Prompt::Text { prompt },
         })
-    }
-
-    /// Whether it only asks to unload the model, as `ollama stop` does.
-    pub(super) fn unloads(&self) -> bool {
-        // A number of seconds, or a duration such as "0s".
-        let is_zero = |time: &RawValue| {
-            let mut digits = time.get().bytes().filter(u8::is_ascii_digit).peekable();
-            digits.peek().is_some() && digits.all(|digit| digit == b'0')
-        };
-        self.input.is_none() && self.common.keep_alive.is_some_and(is_zero)
     }
 
     /// Returns the options for this model. Of one that `has_route`, only the target knows whether it reasons.
@@ -289,21 +278,6 @@ mod tests {
             (r#", "think": true, "raw": true"#, true),
         ] {
             assert!(options(think, reasons, false).unwrap_err().message.contains("think"), "{think}");
-        }
-    }
-
-    #[test]
-    fn only_a_zero_keep_alive_without_a_prompt_unloads() {
-        let unloads = |fields: &str| {
-            let body = format!(r#"{{"model": "talk", {fields}}}"#);
-            Request::read(body.as_bytes(), Form::Prompt).unwrap().unloads()
-        };
-        for zero in ["0", "0.0", r#""0s""#] {
-            assert!(unloads(&format!(r#""keep_alive": {zero}"#)));
-            assert!(!unloads(&format!(r#""keep_alive": {zero}, "prompt": "?""#)));
-        }
-        for other in ["-1", "null", r#""10m0s""#, r#""""#] {
-            assert!(!unloads(&format!(r#""keep_alive": {other}"#)));
         }
     }
 }
