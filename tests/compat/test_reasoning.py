@@ -27,6 +27,8 @@ SCRIPTED = {
     },
     # Its template does not mention reasoning.
     "unannounced": {"says": ["<think>", "Let me see.", "</think>", '{"sum": 4}']},
+    # It has the marks in its vocabulary, and no use for them.
+    "plain": {"says": ["Perhaps."]},
 }
 
 
@@ -63,6 +65,12 @@ def test_a_call_that_is_only_considered_is_none(chat):
 def test_the_model_reasons_before_a_schema_applies(chat, model):
     message = chat.parse(model=model, messages=QUESTION, response_format=Sum).choices[0].message
     assert (message.reasoning_content, message.parsed) == ("Let me see.", Sum(sum=4))
+
+
+def test_a_schema_does_not_lead_a_model_into_reasoning(chat):
+    seven = {"type": "json_schema", "json_schema": {"name": "seven", "schema": {"const": 7}}}
+    response = chat.create(model="plain", messages=QUESTION, response_format=seven, n=8, seed=1)
+    assert [choice.message.content for choice in response.choices] == ["7"] * 8
 
 
 def test_returned_reasoning_reaches_the_template(chat):

@@ -222,7 +222,7 @@ fn prepared(factory: &ParserFactory, grammar: String, begun: &[u32]) -> Result<C
     let parser = factory.create_parser(TopLevelGrammar::from_lark(grammar));
     let mut matcher = Matcher::new(Ok(parser.map_err(|error| unmet(&error.to_string()))?));
     matcher.consume_tokens(begun).map_err(|error| unmet(&error.to_string()))?;
-    let mut constraint = Constraint { matcher, _kept: None };
+    let mut constraint = Constraint { matcher, reasoning_mark: None, _kept: None };
     // One that nothing meets is told before anything is written.
     if !constraint.is_complete() {
         constraint.mask()?;
@@ -233,11 +233,19 @@ fn prepared(factory: &ParserFactory, grammar: String, begun: &[u32]) -> Result<C
 /// The form of one answer, and how far it has come.
 pub(super) struct Constraint {
     matcher: Matcher,
+    /// The token that opens reasoning, until the first token is chosen.
+    reasoning_mark: Option<u32>,
     /// Its part of the memory for all of them, where it takes much.
     _kept: Option<OwnedSemaphorePermit>,
 }
 
 impl Constraint {
+    /// Allows this token as the first one only if it is the most likely of all. Otherwise a model that does not want to
+    /// reason would fall into it whenever the form forbids its favourite word.
+    pub(super) fn with_reasoning_mark(self, reasoning_mark: Option<u32>) -> Self {
+        Self { reasoning_mark, ..self }
+    }
+
     /// Chooses the next token among those that the form allows.
     ///
     /// # Errors
@@ -247,7 +255,12 @@ impl Constraint {
         sampler: &mut Sampler,
         logits: &mut [f32],
     ) -> Result<SampledToken, Fault> {
-        let mask = self.mask()?;
+        let mut mask = self.mask()?;
+        let is_unwanted =
+            |mark: &u32| logits.get(*mark as usize).is_some_and(|own| logits.iter().any(|logit| own < logit));
+        if let Some(mark) = self.reasoning_mark.take().filter(is_unwanted) {
+            mask.disallow_token(mark);
+        }
         let chosen = sampler.choose_of(logits, |logits| {
             let known = mask.len().min(logits.len());
             mask.iter_unset_entries(|token| {

@@ -19,7 +19,7 @@ use crate::{
     conversation::{Encoded, Encoder},
     document::{self, Document, Options},
     gone,
-    reasoning::{ReasoningSplitter, ReasoningSyntax},
+    reasoning::{Position, ReasoningSplitter, ReasoningSyntax},
     request::{
         Ending, GenerateRequest, GeneratedToken, GenerationResult, GenerationStart, Prompt, Usage,
         answer_tokens, check_prompt, invalid, sampling, unreadable,
@@ -76,6 +76,8 @@ struct Prepared {
     /// `None` where it exceeds the context.
     prompt: Option<Vec<u32>>,
     grammar: Option<Grammar>,
+    /// The token with which the model may start to reason before the grammar applies.
+    reasoning_mark: Option<u32>,
     text: AnswerText,
     start: GenerationStart,
 }
@@ -153,7 +155,7 @@ impl Reader {
     ) -> Result<Read, Fault> {
         let chosen = sampling(request.sampling, self.sampling)?;
         let mut document = self.document(&mut request)?;
-        let Prepared { prompt, grammar, mut text, start } =
+        let Prepared { prompt, grammar, reasoning_mark, mut text, start } =
             self.prepare(&mut document, &request, is_cancelled)?;
         let GenerateRequest { max_tokens, sampling: options, logprobs, caller, priority, begun, .. } =
             request;
@@ -179,6 +181,8 @@ impl Reader {
             Usage { prompt_tokens: prompt.len(), completion_tokens: begun.tokens.len(), ..Usage::default() };
         let constraint =
             grammar.map(|grammar| self.constraints.compile(grammar, &begun.tokens)).transpose()?;
+        let constraint =
+            constraint.map(|constraint| constraint.with_reasoning_mark(reasoning_mark.filter(|_| !is_begun)));
         let is_over = is_over || constraint.as_ref().is_some_and(Constraint::is_complete);
         // The other node had written all of it, and its last word was lost.
         if is_over || answer_max == 0 {
@@ -232,6 +236,8 @@ impl Reader {
         let Encoded { tokens, reasoning, is_continued, dropped_messages } =
             prefill.map_or_else(|| encode(document.options.ending.unwrap_or_default()), Ok)?;
         let splitter = reasoning.and_then(|reasoning| rules.allow_reasoning(document, reasoning, tokenizer));
+        let may_open = reasoning.filter(|(_, position)| splitter.is_some() && *position == Position::Before);
+        let reasoning_mark = may_open.and_then(|(syntax, _)| tokenizer.token(syntax.open));
         let Rules { grammar, tool_calls, has_dropped_tools, .. } = rules;
         let messages = u32::try_from(dropped_messages).unwrap_or(u32::MAX);
         let start = GenerationStart {
@@ -242,7 +248,7 @@ impl Reader {
         let letters = last.map(|last| Detokenizer::behind(*last, tokenizer)).unwrap_or_default();
         let stops = StopTexts::new(request.stop.clone());
         let text = AnswerText::new(letters, stops, splitter, tool_calls, has_fixed_form);
-        Ok(Prepared { prompt: tokens, grammar, text, start })
+        Ok(Prepared { prompt: tokens, grammar, reasoning_mark, text, start })
     }
 
     pub(super) fn check_tokens(&self, tokens: &[u32]) -> Result<(), Fault> {

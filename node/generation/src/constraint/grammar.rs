@@ -77,6 +77,8 @@ pub(crate) fn grammar(format: &ResponseFormat, calls: Option<Calls<'_>>) -> Resu
         ResponseFormat::Schema(json) => Some(schema(read(json)?)?),
         ResponseFormat::Choice(texts) => {
             let text = texts.iter().map(|text| json!(text).to_string()).collect::<Vec<_>>().join(" | ");
+            // JSON leaves this control character unescaped, which the grammar's lexer rejects.
+            let text = text.replace('\x7f', r"\u007f");
             Some(Grammar { may_grow: MERGED_BYTES_MAX < text.len(), text })
         }
     };
@@ -101,7 +103,10 @@ impl Calls<'_> {
         let function = json!(xml::FUNCTION);
         // `opened` is all that follows the first mark.
         let opened = match self.syntax {
-            ToolSyntax::Hermes => repeated(&format!(r#""\n" tool "\n" {end}"#), &format!(r#""\n" {begin}"#)),
+            ToolSyntax::Hermes => {
+                let line = self.space("\n");
+                repeated(&format!("{line} tool {line} {end}"), &format!("{line} {begin}"))
+            }
             ToolSyntax::Xml => {
                 let between = format!(r#""\n" {begin} "\n" {function}"#);
                 format!(
@@ -160,8 +165,15 @@ impl Calls<'_> {
             None => json!({"type": "object", "properties": {}, "additionalProperties": false}),
         };
         let name = json!(tool.name);
-        let in_object =
-            |member: &str| (json!(format!(r#"{{"name": {name}, "{member}": "#)).to_string(), json!("}"));
+        let in_object = |member: &str| {
+            let parts = [r#"{"name":"#.to_owned(), format!("{name},"), format!(r#""{member}":"#)];
+            let head = if self.is_optional {
+                parts.map(|part| format!("{} {}", json!(part), self.space(" "))).join(" ")
+            } else {
+                json!(parts.join(" ") + " ").to_string()
+            };
+            (head, json!("}"))
+        };
         let (head, tail) = match self.syntax {
             ToolSyntax::Hermes | ToolSyntax::Mistral => in_object("arguments"),
             ToolSyntax::Llama => in_object("parameters"),
@@ -178,6 +190,11 @@ impl Calls<'_> {
         };
         grammar.text += &format!("{rule}: {head} {rule}-given {tail}\n{rule}-given: {given}\n");
         Ok(())
+    }
+
+    /// A model that decides to call a tool may space the call in its own way.
+    fn space(self, text: &str) -> String {
+        format!("{}{}", json!(text), if self.is_optional { "?" } else { "" })
     }
 
     fn token(self, text: &str) -> Option<u32> {

@@ -74,7 +74,7 @@ impl Message {
 
 /// `None` for an empty JSON list: templates ask whether tools or calls are defined, not how many there are.
 pub(super) fn non_empty(list: Option<Box<RawValue>>) -> Option<Box<RawValue>> {
-    list.filter(|list| !list.get().strip_prefix('[').is_some_and(|rest| rest.trim() == "]"))
+    list.filter(|list| list.get().strip_prefix('[').is_none_or(|rest| rest.trim() != "]"))
 }
 
 fn string(json: &RawValue) -> Option<String> {

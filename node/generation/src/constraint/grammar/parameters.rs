@@ -60,7 +60,7 @@ pub(super) fn rules(rule: &str, root: &Value, grammar: &mut Grammar) -> Result<S
             let tag = json!(format!("{PARAMETER}{key}>\n"));
             match value(rule, &object.property(key), root, grammar)? {
                 Some(value) => {
-                    sequence.push(format!("({tag} {value}){}", if is_required { "" } else { "?" }))
+                    sequence.push(format!("({tag} {value}){}", if is_required { "" } else { "?" }));
                 }
                 None if is_required => return Err(format!("no value meets the schema of {}", json!(key))),
                 None => {}

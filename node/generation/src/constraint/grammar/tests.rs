@@ -107,6 +107,7 @@ fn a_strict_tool_is_held_to_its_schema_while_text_stays_free() {
     let xml = format!("So: {}", xml_call(&[("a", "1")]));
     for (syntax, call) in [
         (ToolSyntax::Hermes, "So:\n<tool_call>\n{\"name\": \"f\", \"arguments\": {\"a\": 1}}\n</tool_call>"),
+        (ToolSyntax::Hermes, r#"<tool_call>{"name":"f","arguments":{"a":1}}</tool_call>"#),
         (ToolSyntax::Xml, xml.as_str()),
         (ToolSyntax::Xml, "<function=f>\n<parameter=a>\n1\n</parameter>\n</function>\n</tool_call>"),
         (ToolSyntax::Llama, r#"{"name": "f", "parameters": {"a": 1}}"#),
