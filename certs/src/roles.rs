@@ -16,6 +16,7 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::HEALTH, EVERYBODY),
     (method::INFER, EVERYBODY),
     (method::GENERATE_TEXT, EVERYBODY),
+    (method::TOKENIZE, &[Node, Gateway, Admin]),
     (method::MODELS_LIST, EVERYBODY),
     (method::MODELS_GET, EVERYBODY),
     (method::MODELS_STATISTICS, EVERYBODY),

@@ -7,7 +7,7 @@ use std::{
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
 use hyper::body::{Body as _, Incoming};
-use lineside_gateway_api::{infer, ollama, openai, predict, rerank, rest};
+use lineside_gateway_api::{infer, ollama, openai, predict, rerank, rest, tokenize};
 use lineside_gateway_core::{
     auth::{Caller, Cost, Origin, Permission},
     body::{self, InBody, OutBody},
@@ -16,7 +16,7 @@ use lineside_gateway_core::{
     errors::{Rejection, shown_name},
     explain,
     gateway::Gateway,
-    headers,
+    headers::{self, OptionalHeaders as _},
     health::{self, ProbeQuery},
     limit::Allowances,
     metrics,
@@ -38,7 +38,8 @@ use tracing::Instrument;
 use crate::web_ui;
 use crate::{
     conn_guard::{ConnGuard, framing},
-    openapi, origin,
+    openapi,
+    origin::{self, cors},
 };
 
 /// A request while it is served. Dropped unfinished when its client hangs up.
@@ -57,6 +58,8 @@ struct Exchange<'a> {
     as_openai: bool,
     /// Whether they have the field that TEI's clients read.
     as_tei: bool,
+    /// The origin of a page that may read the response.
+    allowed_origin: Option<HeaderValue>,
     /// Whether a connection carries one request at a time: HTTP/2 has no header to close it by.
     in_turn: bool,
     finished: bool,
@@ -156,6 +159,7 @@ impl<'a> Exchange<'a> {
             explains: explain::is_asked(&head.headers, &head.uri),
             as_openai: openai::is_ours(head.uri.path()),
             as_tei: false,
+            allowed_origin: None,
             in_turn: head.version < Version::HTTP_2,
             finished: false,
         }
@@ -171,7 +175,14 @@ impl<'a> Exchange<'a> {
         let shard = self.shard;
         let Gateway { cluster, shared, .. } = &***shard;
         if let Source::Connection(guard) = self.source {
+            if let Some(page) = head.headers.first(&header::ORIGIN) {
+                self.allowed_origin = cors::allowed_origin(page, &shared.config().allowed_origins);
+            }
             framing::check(head, guard).inspect_err(|_| self.state.broken = true)?;
+            // Before authentication: browsers send no API key with it.
+            if let Some(preflight) = self.allowed_origin.as_ref().and_then(|_| cors::preflight(head)) {
+                return Ok(preflight);
+            }
         }
         let route = Route::find(&head.method, path)?;
         let operation = route.operation;
@@ -268,6 +279,9 @@ impl<'a> Exchange<'a> {
         if !self.state.left.is_empty() {
             self.state.left.write(headers, self.shard.shared.config().x_ratelimit);
         }
+        if let Some(origin) = self.allowed_origin.take() {
+            cors::allow(headers, origin);
+        }
         let closes = self.state.broken || !self.state.body_read;
         if closes && self.in_turn {
             headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -344,6 +358,8 @@ async fn handle(
         Endpoint::Rerank(api) => Box::pin(rerank::answer(&mut ctx, api)).await,
         Endpoint::ChatCompletions => openai::chat(&mut ctx).await,
         Endpoint::Completions => openai::complete(&mut ctx).await,
+        Endpoint::Tokenize => Box::pin(tokenize::answer(&mut ctx)).await,
+        Endpoint::Responses => Box::pin(openai::respond(&mut ctx)).await,
         Endpoint::Ollama(action) => Box::pin(ollama::answer(&mut ctx, action)).await,
         Endpoint::Jobs(action) => {
             let service = shard.job_service(ctx.caller);

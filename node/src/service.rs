@@ -1,6 +1,7 @@
 //! Answers the calls of peers: what is quick at once, loading on the loader's thread, inference on a session's.
 
 mod generation;
+mod tokenize;
 
 use std::{
     sync::{
@@ -161,6 +162,7 @@ impl Service for NodeService {
         match call.method.as_str() {
             method::INFER => node_state.infer(call),
             method::GENERATE_TEXT => return node_state.generate(call),
+            method::TOKENIZE => return node_state.tokenize(call),
             method::MODELS_LIST => {
                 let list = ModelsResult { models: node_state.models() };
                 call.reply.answer(&list, None, PayloadBuilder::new());

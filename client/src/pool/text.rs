@@ -49,18 +49,30 @@ impl Pool<Mesh> {
     ///
     /// # Errors
     /// No peer gave a token in time; the error says why.
-    pub async fn generate(&self, mut call: TextCall) -> Result<TextStream, CallError> {
+    pub async fn generate(&self, call: TextCall) -> Result<TextStream, CallError> {
+        self.generate_excluding(call, Vec::new()).await
+    }
+
+    /// As [`Self::generate`], but never on the `excluded` peers, not even after a failover.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn generate_excluding(
+        &self,
+        mut call: TextCall,
+        excluded: Vec<NodeId>,
+    ) -> Result<TextStream, CallError> {
         self.budget.called(Instant::now().into_std());
         // Whoever goes on with the text draws the same tokens, and tells the model the same date.
         call.params.seed.get_or_insert_with(rand::random);
         call.params.asked_at.get_or_insert_with(unix_seconds);
         let mut history = History::new(&call.context, self.tries.attempts_max);
-        let (first, rest) = self.next_token(&call, None, &mut history).await?;
+        let (first, rest) = self.next_token((&call, &excluded), None, &mut history).await?;
         let (node, attempts) = (rest.node, rest.attempts);
         // Such a node writes calls of tools as text, and so does whoever goes on: the caller would get half a call twice.
         let GenerateParams { model, version, tool_calls, .. } = &mut call.params;
         *tool_calls = *tool_calls && !self.balancer.passes_over_schemas(node, model, *version);
-        let text = Text { pool: self.clone(), call, history, rest, since_break: 0, breaks: 0 };
+        let text = Text { pool: self.clone(), call, excluded, history, rest, since_break: 0, breaks: 0 };
         let (first, text) = text.pass(first);
         let items = stream::once(async move { Ok((node, first)) }).chain(stream::unfold(text, Text::next));
         Ok(TextStream::new(node, attempts, items))
@@ -69,7 +81,7 @@ impl Pool<Mesh> {
     /// Tries peers until one gives the next token of a text.
     async fn next_token(
         &self,
-        call: &TextCall,
+        call: (&TextCall, &[NodeId]),
         failed: Option<(Lease, CallFailure)>,
         history: &mut History,
     ) -> Result<(GeneratedItem, Rest), CallError> {
@@ -88,7 +100,7 @@ impl Pool<Mesh> {
     /// The same; `accused` are the peers whose model failed on the text.
     async fn try_peers(
         &self,
-        call: &TextCall,
+        (call, excluded): (&TextCall, &[NodeId]),
         mut failed: Option<(Lease, CallFailure)>,
         history: &mut History,
         accused: &mut Vec<Lease>,
@@ -103,7 +115,7 @@ impl Pool<Mesh> {
             if deadline <= now {
                 return Err(history.late(Executed::No));
             }
-            let lease = match self.lease_for_text(call, history, why == Why::Repeat, now) {
+            let lease = match self.lease_for_text(call, excluded, history, why == Why::Repeat, now) {
                 Ok(lease) => lease,
                 // Its caller has the beginning: it waits for room, where a new text is refused.
                 Err(NoLease::Exhausted)
@@ -129,6 +141,7 @@ impl Pool<Mesh> {
     fn lease_for_text(
         &self,
         call: &TextCall,
+        excluded: &[NodeId],
         history: &History,
         may_return: bool,
         now: Instant,
@@ -138,7 +151,7 @@ impl Pool<Mesh> {
         }
         let wanted = wanted_model(call);
         let now = now.into_std();
-        let tried = history.tried();
+        let tried = &[history.tried(), excluded].concat();
         if let Some((node, calls_max)) = call.known_at.filter(|(node, _)| !tried.contains(node))
             && let Some(lease) = self.balancer.lease_of(node, calls_max, wanted, now)
         {
@@ -148,7 +161,7 @@ impl Pool<Mesh> {
             return self.balancer.lease_with_room(wanted, tried, now);
         }
         match self.balancer.lease_for(call.context.affinity.as_deref(), wanted, tried, now) {
-            Err(NoLease::Exhausted) if may_return => self.balancer.lease(wanted, &[], now),
+            Err(NoLease::Exhausted) if may_return => self.balancer.lease(wanted, excluded, now),
             result => result,
         }
     }
@@ -264,6 +277,7 @@ struct Text {
     pool: Pool<Mesh>,
     /// Knows what was written: who goes on with the text gets the same call.
     call: TextCall,
+    excluded: Vec<NodeId>,
     history: History,
     rest: Rest,
     /// Tokens since it went on elsewhere.
@@ -310,7 +324,8 @@ impl Text {
         self.breaks += 1;
         self.since_break = 0;
         let failed = Some((lease, failure));
-        let (item, rest) = self.pool.next_token(&self.call, failed, &mut self.history).await?;
+        let (item, rest) =
+            self.pool.next_token((&self.call, &self.excluded), failed, &mut self.history).await?;
         self.rest = rest;
         Ok(item)
     }

@@ -22,6 +22,9 @@ pub mod method {
     /// Writes a text: [`GenerateParams`](crate::GenerateParams) with the prompt behind, to a streamed result of
     /// [`GeneratedItem`](crate::GeneratedItem)s.
     pub const GENERATE_TEXT: &str = "generate_text";
+    /// Tokenizes a prompt on a node, or detokenizes: [`ModelParams`](super::ModelParams) to an empty map, each with a
+    /// JSON object behind.
+    pub const TOKENIZE: &str = "tokenize";
     /// The models here (a gateway: in the cluster): [`ModelsResult`](super::ModelsResult).
     pub const MODELS_LIST: &str = "models.list";
     /// One model: [`ModelParams`](super::ModelParams) to [`ModelInfo`](super::ModelInfo).

@@ -68,7 +68,7 @@ pub use payload::{AlignedBuffer, PayloadBuilder, TENSOR_ALIGN, aligned_len};
 pub use prediction::{TaskOutput, fingerprint, score_report, task_kind};
 pub use problem::{Diagnostic, Severity};
 pub use rollout::*;
-pub use sampling::Sampling;
+pub use sampling::{Sampling, whole};
 pub use service::{
     BatchStatistics, BatchingInfo, ChangeParams, ChangeResult, DeclaredInfo, EffectiveSetting, EngineInfo,
     Isolation, ModelStatistics, NodeChange, Spent, StatisticsParams, StatisticsResult, Task, TaskInfo,
@@ -80,8 +80,8 @@ pub use standing::{InvalidStanding, Standing};
 pub use strict::{DEPTH_MAX, InvalidDocument, MAP_ENTRIES_MAX};
 pub use tensor::{Datatype, InvalidTensor, RANK_MAX, Shape, bytes_elements, bytes_tensor};
 pub use text::{
-    BEGUN_TOKENS_MAX, FinishReason, GenerateParams, GeneratedEnd, GeneratedItem, TextBegun, TextModel,
-    TokenLogprob, ToolCall,
+    BEGUN_TOKENS_MAX, Dropped, FinishReason, GenerateParams, GeneratedEnd, GeneratedItem, TEXT_REVISION,
+    TextBegun, TextModel, TokenLogprob, ToolCall,
 };
 pub use trust::{
     AUTHORITIES_MAX, CSR_BYTES_MAX, Enrolled, JoinParams, REVOKED_MAX, RenewExpiredParams, RenewParams,

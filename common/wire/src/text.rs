@@ -8,6 +8,10 @@ use crate::{Fault, FaultCode, ModelName, ModelVersion};
 /// Longest text that goes on at another node, in tokens: the longest context of the usual models.
 pub const BEGUN_TOKENS_MAX: usize = 128 << 10;
 
+/// The [`TextModel::revision`] of this release. Revision 1 added the options of the prompt's document that docs/PROTOCOL.md
+/// lists with it; an older node ignores them.
+pub const TEXT_REVISION: u8 = 1;
+
 /// So many tokens of it travel in the params, which have 64 KiB for everything. Those of a longer text follow the prompt.
 const TOKENS_IN_PARAMS: usize = 11_000;
 
@@ -142,7 +146,10 @@ pub struct GeneratedItem {
     /// What the text goes on with. Empty where a letter is not whole yet, or a stop text may have begun.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
-    /// The token's number; absent at the end.
+    /// What the model's reasoning goes on with, where the caller asked to have it separate. It comes before `text`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reasoning: String,
+    /// The token's number; absent at the end, and in the empty items that keep a paused generation alive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<u32>,
     /// The token with its probability, and then the likeliest ones in its place, where that was asked for.
@@ -154,9 +161,33 @@ pub struct GeneratedItem {
     /// What writes the text, in the first item: the SHA-256 of the model's files, in hexadecimal digits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
+    /// What the node left out of the prompt, as the caller allowed it to, in the first item.
+    #[serde(default, skip_serializing_if = "Dropped::is_empty")]
+    pub dropped: Dropped,
+    /// How many of the completion's tokens were reasoning, in the last item.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub reasoning_tokens: u32,
     /// In the last item.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<GeneratedEnd>,
+}
+
+/// What a node left out of a prompt instead of rejecting it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Dropped {
+    /// The tools, because the model's chat template has no place for them.
+    pub tools: bool,
+    /// This many of the oldest messages, because the conversation exceeds the context.
+    pub messages: u32,
+}
+
+impl Dropped {
+    /// Whether the whole prompt was used.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        !self.tools && self.messages == 0
+    }
 }
 
 /// A tool that the model wants to be called.
@@ -212,6 +243,7 @@ pub enum FinishReason {
 }
 
 /// What a language model can do.
+#[expect(clippy::struct_excessive_bools, reason = "independent capabilities, each a field on the wire")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TextModel {
     /// Most tokens of a prompt and its answer.
@@ -229,6 +261,12 @@ pub struct TextModel {
     /// Whether it calls tools, in a way that the node knows.
     #[serde(default)]
     pub calls_tools: bool,
+    /// Whether it writes reasoning before its response, in a format that the node can separate.
+    #[serde(default)]
+    pub reasons: bool,
+    /// Which options of a prompt's document the node knows: [`TEXT_REVISION`], or 0 for older releases.
+    #[serde(default)]
+    pub revision: u8,
 }
 
 #[cfg(test)]

@@ -21,3 +21,4 @@ pub mod predict;
 pub mod rerank;
 pub mod rest;
 mod schema_refs;
+pub mod tokenize;

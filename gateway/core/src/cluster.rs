@@ -61,10 +61,29 @@ pub trait InferenceBackend {
         self.infer(call.clone())
     }
 
-    /// Begins a text, on as many nodes as it takes. Dropping the stream ends the text.
-    fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
+    /// Starts a generation, on as many nodes as it takes, but not on the `excluded`. Dropping the stream cancels it.
+    fn generate(
+        &self,
+        call: TextCall,
+        excluded: Vec<NodeId>,
+    ) -> BoxFuture<'_, Result<TextStream, CallError>> {
+        let _ = excluded;
         let reason = "this gateway cannot generate text".to_owned();
         Box::pin(async { Err(CallError::NoNode { model: call.params.model, reason }) })
+    }
+
+    /// Has a node with this language model answer the JSON `request` of `/tokenize` or `/detokenize`.
+    ///
+    /// # Errors
+    /// The request is invalid, or no node answers.
+    fn tokenize(
+        &self,
+        model: ModelParams,
+        request: Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Bytes, Fault>> {
+        let _ = (model, request, deadline);
+        Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway cannot tokenize")) })
     }
 }
 

@@ -149,7 +149,25 @@ pub struct Rejection {
     /// The limit that was met, for the body.
     pub limit: Option<&'static str>,
     /// The request's field that holds the prompt, for OpenAI's `param`.
-    pub prompt_field: Option<&'static str>,
+    pub prompt_field: Option<PromptField>,
+}
+
+/// The field of a request that holds its prompt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PromptField {
+    Messages,
+    Prompt,
+    Input,
+}
+
+impl PromptField {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Messages => "messages",
+            Self::Prompt => "prompt",
+            Self::Input => "input",
+        }
+    }
 }
 
 /// Why there is no answer. `error` is the Open Inference Protocol's, the rest is for programs.

@@ -33,6 +33,8 @@ pub enum Endpoint {
     Rerank(RerankApi),
     ChatCompletions,
     Completions,
+    Responses,
+    Tokenize,
     OpenAiModels,
     OpenAiModel,
     Ollama(OllamaAction),
@@ -133,7 +135,17 @@ impl<'a> Route<'a> {
             return Err(moved(&decoded(model)));
         }
         let (first, target) = at(path).ok_or_else(|| {
-            let text = "there is nothing at this path; GET /docs tells what is served";
+            let text = if path.starts_with("/v1/responses/") {
+                "responses are not stored, so only POST /v1/responses is served: keep its output, and send the \
+                 whole conversation in input"
+            } else if matches!(path, "/api/pull" | "/api/push" | "/api/create" | "/api/copy" | "/api/delete")
+            {
+                // `ollama run` also pulls, if it does not find the model.
+                "Ollama's API cannot add or remove models here: use `lineside models`; `ollama list` shows \
+                 those that are served"
+            } else {
+                "there is nothing at this path; GET /docs tells what is served"
+            };
             Rejection::new(StatusCode::NOT_FOUND, "NOT_FOUND", text)
         })?;
         if first.verb.takes(method) {

@@ -18,9 +18,9 @@ use lineside_gateway::{
 use lineside_wire::{
     BatchStatistics, BatchingInfo, CallContext, ChangeParams, ChangeResult, ClusterId, ClusterStatus,
     Datatype, EngineInfo, Executed, Fault, FaultCode, InferResult, LoadReport, MemberRow, MembersResult,
-    ModelInfo, ModelName, ModelState, ModelStatistics, ModelVersion, NodeChange, NodeId, Parameters, Role,
-    RunReport, Spent, StatisticsParams, StatisticsResult, Tensor, TensorSpec, bytes_tensor, join_tensors,
-    split_tensors, testing,
+    ModelInfo, ModelName, ModelParams, ModelState, ModelStatistics, ModelVersion, NodeChange, NodeId,
+    Parameters, Role, RunReport, Spent, StatisticsParams, StatisticsResult, Tensor, TensorSpec, bytes_tensor,
+    join_tensors, split_tensors, testing,
 };
 use tokio::{
     sync::{Semaphore, watch},
@@ -320,9 +320,18 @@ impl InferenceBackend for Line {
         Box::pin(self.answer(call))
     }
 
-    fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
+    fn generate(&self, call: TextCall, _: Vec<NodeId>) -> BoxFuture<'_, Result<TextStream, CallError>> {
         self.generation.lock().unwrap().clone_from(&call.context);
         Box::pin(async move { crate::language::written(&call) })
+    }
+
+    fn tokenize(&self, _: ModelParams, request: Bytes, _: Instant) -> BoxFuture<'_, Result<Bytes, Fault>> {
+        let response = if request.windows(8).any(|name| name == b"\"tokens\"") {
+            r#"{"content": "a", "prompt": "a"}"#
+        } else {
+            r#"{"tokens": [1], "count": 1, "max_model_len": 64}"#
+        };
+        Box::pin(async move { Ok(response.into()) })
     }
 }
 

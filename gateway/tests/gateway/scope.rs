@@ -4,6 +4,7 @@
 
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use lineside_certs::ApiKeyOrder;
 use lineside_client::{CallError, InferCall, InferReply, TextCall, TextStream};
@@ -12,8 +13,8 @@ use lineside_gateway::{
     Membership, ModelRegistry, Services, Shared, Telemetry,
 };
 use lineside_wire::{
-    ChangeParams, ChangeResult, ClusterStatus, Diagnostic, Fault, MembersResult, ModelInfo, ModelState,
-    Severity, StatisticsParams, StatisticsResult, Task, problem, testing,
+    ChangeParams, ChangeResult, ClusterStatus, Diagnostic, Fault, MembersResult, ModelInfo, ModelParams,
+    ModelState, NodeId, Severity, StatisticsParams, StatisticsResult, Task, problem, testing,
 };
 use serde_json::{Value, json};
 use tokio::{sync::watch, task::JoinSet, time::Instant};
@@ -53,8 +54,21 @@ impl InferenceBackend for NamingCluster {
         self.0.infer(call)
     }
 
-    fn generate(&self, call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
-        self.0.generate(call)
+    fn generate(
+        &self,
+        call: TextCall,
+        excluded: Vec<NodeId>,
+    ) -> BoxFuture<'_, Result<TextStream, CallError>> {
+        self.0.generate(call, excluded)
+    }
+
+    fn tokenize(
+        &self,
+        model: ModelParams,
+        request: Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Bytes, Fault>> {
+        self.0.tokenize(model, request, deadline)
     }
 }
 
@@ -221,9 +235,11 @@ fn body(route: &str, model: Option<&str>) -> Vec<u8> {
             json!({"messages": [{"role": "user", "content": "?"}]})
         }
         "POST /v1/completions" | "POST /api/generate" | "POST /api/embeddings" => json!({"prompt": "?"}),
-        "POST /v1/embeddings" | "POST /api/embed" => json!({"input": "?"}),
+        "POST /v1/embeddings" | "POST /api/embed" | "POST /v1/responses" => json!({"input": "?"}),
         "POST /v1/rerank" | "POST /v2/rerank" | "POST /rerank" => json!({"query": "?", "documents": ["?"]}),
         "POST /v1/predictions" | "POST /v1/models/{owner}/{model}/predictions" => json!({"input": {}}),
+        "POST /tokenize" => json!({"content": "?"}),
+        "POST /detokenize" => json!({"tokens": [1]}),
         "POST /api/show" => json!({}),
         other => {
             let is_covered = WITHOUT_MODEL_IN_BODY.lines().any(|line| {

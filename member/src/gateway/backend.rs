@@ -31,7 +31,9 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{operators::Operators, readiness::checks, routing_policy::RoutingPolicy, upload::Upload};
+use super::{
+    operators::Operators, readiness::checks, routing_policy::RoutingPolicy, tokenize, upload::Upload,
+};
 use crate::{
     authority::trust_metrics::TrustMetrics,
     cluster::{
@@ -87,11 +89,25 @@ impl InferenceBackend for ClusterBackend {
         self.pool.infer_borrowed(self.policy.tries(), call)
     }
 
-    fn generate(&self, mut call: TextCall) -> BoxFuture<'_, Result<TextStream, CallError>> {
+    fn generate(
+        &self,
+        mut call: TextCall,
+        excluded: Vec<NodeId>,
+    ) -> BoxFuture<'_, Result<TextStream, CallError>> {
         if self.in_background.load(Ordering::Relaxed) {
             call.context.priority = u8::MAX;
         }
-        Box::pin(self.pool.generate(call))
+        Box::pin(self.pool.generate_excluding(call, excluded))
+    }
+
+    fn tokenize(
+        &self,
+        model: ModelParams,
+        request: Bytes,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Bytes, Fault>> {
+        let nodes = fan_out::serving(self.cluster_state.roster().rows(), &model);
+        Box::pin(tokenize::on_any(self.pool.transport(), nodes, model, request, deadline))
     }
 }
 

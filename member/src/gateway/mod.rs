@@ -10,4 +10,5 @@ pub(crate) mod readiness;
 pub(crate) mod routing_policy;
 pub(crate) mod settings;
 pub(crate) mod setup;
+mod tokenize;
 mod upload;

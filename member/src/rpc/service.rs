@@ -118,7 +118,7 @@ impl Service for MemberService {
                 }
             },
             method::GATEWAY_USAGE => crate::gateway::cluster_limits::serve(self.gateway.get(), call),
-            method::MODELS_ROLLOUT => self.by_own_node(call),
+            method::MODELS_ROLLOUT | method::TOKENIZE => self.by_own_node(call),
             method::GATEWAY_ACTIVITY | method::UPSTREAMS_LIST | method::UPSTREAMS_CHECK => match self
                 .gateway
                 .get()

@@ -138,6 +138,18 @@ impl TextTokenizer {
         if is_part { bytes } else { Vec::new() }
     }
 
+    /// As [`Self::piece`], but a special token has its name.
+    pub(crate) fn visible_piece(&self, token: u32) -> String {
+        Some(self.piece(token))
+            .filter(|piece| !piece.is_empty())
+            .unwrap_or_else(|| self.decode_visible(&[token]))
+    }
+
+    /// The text of some tokens, with the names of the special ones.
+    pub(crate) fn decode_visible(&self, tokens: &[u32]) -> String {
+        told(guarded(|| self.tokenizer.decode(tokens, false))).unwrap_or_default()
+    }
+
     /// The text of some tokens, without the marks between messages.
     pub(crate) fn decode(&self, tokens: &[u32]) -> String {
         told(guarded(|| self.tokenizer.decode(tokens, true))).unwrap_or_default()

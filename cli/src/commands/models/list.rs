@@ -194,14 +194,17 @@ fn engine(text: &mut String, engine: &EngineInfo, slots: u32) {
     } = engine;
     let threads = if *threads == 1 { "one thread".to_owned() } else { format!("{threads} threads") };
     match language {
-        Some(TextModel { context, rows, token_bytes, chats, keeps_schemas: _, calls_tools }) => {
+        Some(TextModel { context, rows, token_bytes, chats, calls_tools, reasons, .. }) => {
             let does = match (*chats, *calls_tools) {
                 (true, true) => "chat, tool calling",
                 (true, false) => "chat",
                 (false, _) => "text completion",
             };
-            let texts =
-                format!("{does}, {rows} at once, of at most {context} tokens of {} each", size(*token_bytes));
+            let reasons = if *reasons { ", reasoning" } else { "" };
+            let texts = format!(
+                "{does}{reasons}, {rows} at once, of at most {context} tokens of {} each",
+                size(*token_bytes)
+            );
             line(text, 2, "generates", &texts);
             line(text, 2, "runs", &format!("on {provider}, with {threads}"));
         }

@@ -17,7 +17,7 @@ use http::StatusCode;
 use lineside_gateway_core::{
     auth::Permission,
     encoding,
-    errors::Rejection,
+    errors::{PromptField, Rejection},
     inference::GenerationRequest,
     inference::split_tag,
     lenient::repair_surrogates,
@@ -54,12 +54,12 @@ struct StreamOptions {
 
 /// Answers a conversation.
 pub async fn chat(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    answer(ctx, |body| CompletionRequest::chat(body)).await.map_err(naming_prompt("messages"))
+    answer(ctx, |body| CompletionRequest::chat(body)).await.map_err(naming_prompt(PromptField::Messages))
 }
 
 /// Goes on with a text.
 pub async fn complete(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    answer(ctx, |body| CompletionRequest::text(body)).await.map_err(naming_prompt("prompt"))
+    answer(ctx, |body| CompletionRequest::text(body)).await.map_err(naming_prompt(PromptField::Prompt))
 }
 
 async fn answer(

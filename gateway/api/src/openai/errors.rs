@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use lineside_gateway_core::{
-    errors::{Rejection, invalid},
+    errors::{PromptField, Rejection, invalid},
     upstream::is_context_fault,
 };
 use lineside_wire::FaultCode;
@@ -43,7 +43,7 @@ const KINDS: [&str; 5] =
 const CONTEXT_CODE: &str = "context_length_exceeded";
 
 /// Returns a function that records which `field` of a request holds its prompt.
-pub(super) fn naming_prompt(field: &'static str) -> impl FnOnce(Rejection) -> Rejection {
+pub(super) fn naming_prompt(field: PromptField) -> impl FnOnce(Rejection) -> Rejection {
     move |mut rejection| {
         rejection.prompt_field = Some(field);
         rejection
@@ -63,7 +63,7 @@ pub fn error_body(rejection: &Rejection) -> Vec<u8> {
         _ => &lower,
     };
     let param = (name == FaultCode::ModelNotFound.name()).then_some("model");
-    let param = param.or(rejection.prompt_field.filter(|_| too_long.is_some()));
+    let param = param.or(rejection.prompt_field.filter(|_| too_long.is_some()).map(PromptField::name));
     let message = too_long.as_deref().unwrap_or(rejection.message());
     let error = Error { message, kind: kind(rejection.status), param, code };
     serde_json::to_vec(&Body { error, detail: message }).expect("texts are JSON")
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn a_prompt_that_is_too_long_has_the_code_and_words_of_openai() {
         let error = |message: &str| {
-            let rejection = naming_prompt("messages")(invalid(message).into());
+            let rejection = naming_prompt(PromptField::Messages)(invalid(message).into());
             serde_json::from_slice::<Value>(&error_body(&rejection)).expect("JSON")["error"].take()
         };
         for (message, length) in [

@@ -21,7 +21,7 @@ use http::StatusCode;
 use lineside_gateway_core::{
     auth::Permission,
     encoding,
-    errors::Rejection,
+    errors::{PromptField, Rejection},
     headers::new_request_id,
     inference::{Generation, GenerationRequest, split_tag},
     lenient::repair_surrogates,
@@ -57,7 +57,7 @@ pub async fn respond(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejec
     let name = name.unwrap_or_else(|| model.name.as_str().to_owned());
     let response = Response::new(new_request_id().to_str().unwrap_or_default(), name, echo, now());
     let mut generation =
-        inference.generate(chat).await.map_err(Rejection::from).map_err(naming_prompt("input"))?;
+        inference.generate(chat).await.map_err(Rejection::from).map_err(naming_prompt(PromptField::Input))?;
     let (flight, dropped) = (generation.flight(), generation.dropped());
     let mut encoder = Encoder::new(response, is_stream);
     let response = if is_stream {

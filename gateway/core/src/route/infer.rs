@@ -140,6 +140,32 @@ pub(super) const OPERATIONS: &[Operation] = &[
         .takes(&[(JSON, "CompletionRequest")])
         .gives(&[(JSON, "Completion"), (EVENTS, "ChatEvents")])
         .refuses(&[404]),
+    Operation::post(Endpoint::Tokenize, "tokenize", "OpenAI", "tokenize", &["/tokenize"])
+        .says("Tokenize a text or a conversation", "For language models, as llama.cpp and vLLM have it.")
+        .needs(Permission::Infer)
+        .checks_itself()
+        .takes(&[(JSON, "TokenizeRequest")])
+        .gives(&[(JSON, "Tokens")])
+        .refuses(&[404]),
+    Operation::post(Endpoint::Tokenize, "detokenize", "OpenAI", "detokenize", &["/detokenize"])
+        .says("Turn tokens into a text", "")
+        .needs(Permission::Infer)
+        .checks_itself()
+        .takes(&[(JSON, "DetokenizeRequest")])
+        .gives(&[(JSON, "DetokenizedText")])
+        .refuses(&[404]),
+    Operation::post(Endpoint::Responses, "responses", "OpenAI", "createResponse", &["/v1/responses"])
+        .says(
+            "Create a response",
+            "OpenAI's Responses API for language models, with function tools, structured output and reasoning. \
+             Responses are not stored: send the whole conversation in `input`.",
+        )
+        .needs(Permission::Infer)
+        .checks_itself()
+        .works()
+        .takes(&[(JSON, "ResponsesRequest")])
+        .gives(&[(JSON, "OpenAiResponse"), (EVENTS, "ResponseEvents")])
+        .refuses(&[404]),
     Operation::get(Endpoint::OpenAiModels, "openai_models", "OpenAI", "listModels", &["/v1/models"])
         .says("List models", "Each model is listed once, however many versions it has.")
         .needs(Permission::Models)
@@ -147,6 +173,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     Operation::get(Endpoint::OpenAiModel, "openai_model", "OpenAI", "retrieveModel", &["/v1/models/{model}"])
         .says("Get a model", "")
         .needs(Permission::Models)
+        .checks_itself()
         .gives(&[(JSON, "OpenAiModel")])
         .refuses(&[404]),
     Operation::post(Endpoint::Rpc, RPC, "JSON-RPC", "rpc", &["/rpc"])

@@ -12,8 +12,10 @@ mod openai;
 mod predict;
 mod repository;
 mod rerank;
+mod responses;
 mod statistics;
 mod texts;
+mod tokenize;
 
 use lineside_gateway_api::{oip, ollama as ollama_api, openai as openai_api, rerank as rerank_api, rest};
 use lineside_gateway_core::{errors, health, shared_memory};
@@ -75,8 +77,10 @@ pub(super) fn schemas() -> Map<String, Value> {
         predict::schemas(),
         repository::schemas(),
         rerank::schemas(),
+        responses::schemas(),
         statistics::schemas(),
         texts::schemas(),
+        tokenize::schemas(),
     ];
     for topic in written {
         let Value::Object(topic) = topic else { unreachable!("each topic is written as an object") };

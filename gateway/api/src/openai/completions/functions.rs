@@ -65,7 +65,7 @@ pub(super) fn messages(json: &RawValue) -> Result<Cow<'_, RawValue>, Fault> {
         let has_calls = message.tool_calls.as_ref().is_some_and(|calls| calls.get().contains('{'));
         match message.function_call {
             _ if message.role == "function" => {
-                (message.role, message.tool_call_id) = ("tool".into(), id(calls))
+                (message.role, message.tool_call_id) = ("tool".into(), id(calls));
             }
             Some(function) if !has_calls => {
                 calls += 1;

@@ -1,0 +1,28 @@
+//! Tokenizing with a language model's tokenizer, which only its nodes have.
+
+use bytes::Bytes;
+use lineside_wire::ModelParams;
+
+use super::{Inference, InferenceError, LanguageModel};
+use crate::body::Reservation;
+
+impl Inference<'_> {
+    /// Returns the JSON response to the `request` of `/tokenize` or `/detokenize`, and the memory that covers it. No route
+    /// applies: another model's tokens would be wrong.
+    ///
+    /// # Errors
+    /// The gateway rejects the request, it is invalid, or no node answers.
+    pub async fn tokenize(
+        mut self,
+        model: &LanguageModel,
+        request: Bytes,
+    ) -> Result<(Bytes, Reservation), InferenceError> {
+        self.charge(model.name.as_str(), 1)?;
+        let _permit = self.permit()?;
+        let deadline = self.envelope.deadline(self.shared(), None);
+        let model = ModelParams { model: model.name.clone(), version: Some(model.version) };
+        let response = self.gateway.cluster.tokenize(model, request, deadline).await?;
+        let room = self.shared().bodies.reserve(response.len())?;
+        Ok((response, room))
+    }
+}

@@ -1,0 +1,120 @@
+//! `/tokenize` and `/detokenize` in the forms of llama.cpp and vLLM: a JSON request to a JSON response. Pure.
+
+use std::time::UNIX_EPOCH;
+
+use lineside_wire::Fault;
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::{Value, json};
+
+use crate::{
+    conversation::Encoder,
+    document,
+    reader::Reader,
+    request::{Ending, PROMPT_BYTES_MAX, Prompt, check_prompt, invalid, unreadable},
+    template::Chat,
+};
+
+/// Most tokens of a request or a response: twice the longest usual context, since clients count to learn what to cut.
+const TOKENS_MAX: usize = 256 << 10;
+
+#[derive(Deserialize)]
+struct Request {
+    /// llama.cpp's name for the text.
+    content: Option<String>,
+    /// vLLM's.
+    prompt: Option<String>,
+    messages: Option<IgnoredAny>,
+    tokens: Option<Vec<u32>>,
+    #[serde(alias = "add_special_tokens")]
+    add_special: Option<bool>,
+    parse_special: Option<bool>,
+    with_pieces: Option<bool>,
+    return_token_strs: Option<bool>,
+}
+
+/// # Errors
+/// What is wrong with the request.
+pub(super) fn answer(
+    reader: &Reader,
+    json: &[u8],
+    is_cancelled: &dyn Fn() -> bool,
+) -> Result<Vec<u8>, Fault> {
+    if json.len() > PROMPT_BYTES_MAX {
+        return Err(invalid(format!(
+            "the request has {} bytes: at most {PROMPT_BYTES_MAX} are read",
+            json.len()
+        )));
+    }
+    let request: Request =
+        serde_json::from_slice(json).map_err(|error| invalid(format!("invalid request body: {error}")))?;
+    if request.parse_special == Some(false) || request.return_token_strs == Some(true) {
+        return Err(invalid("parse_special: false and return_token_strs are not supported: leave them out"));
+    }
+    let tokenizer = &*reader.tokenizer;
+    let encoder = Encoder {
+        tokenizer,
+        syntax: reader.reasoning,
+        is_reasoning_off: false,
+        context: TOKENS_MAX,
+        is_cancelled,
+    };
+    let tokens = match (request.content, request.prompt, request.messages, request.tokens) {
+        // The two servers have opposite defaults.
+        (Some(text), None, None, None) => encoder.text(&text, request.add_special.unwrap_or(false))?,
+        (None, Some(text), None, None) => encoder.text(&text, request.add_special.unwrap_or(true))?,
+        (None, None, Some(_), None) if request.add_special != Some(true) => chat(reader, &encoder, json)?,
+        (None, None, Some(_), None) => {
+            return Err(invalid(
+                "add_special does not apply to messages: the chat template writes special tokens",
+            ));
+        }
+        (None, None, None, Some(tokens)) => return detokenize(reader, &tokens),
+        _ => return Err(invalid("send exactly one of content, prompt, messages and tokens")),
+    };
+    let tokens = tokens.filter(|tokens| tokens.len() <= TOKENS_MAX).ok_or_else(too_long)?;
+    let token = |id: &u32| {
+        if request.with_pieces != Some(true) {
+            return json!(id);
+        }
+        // Half a character is no JSON string, so it is a list of bytes.
+        let bytes = tokenizer.part_of_letter(*id);
+        let piece = if bytes.is_empty() { json!(tokenizer.visible_piece(*id)) } else { json!(bytes) };
+        json!({"id": id, "piece": piece})
+    };
+    let mut response = json!({"count": tokens.len(), "max_model_len": reader.cache.context});
+    response["tokens"] = tokens.iter().map(token).collect();
+    Ok(serialized(&response))
+}
+
+/// The tokens that a chat completion of these messages has as its prompt.
+fn chat(reader: &Reader, encoder: &Encoder<'_>, json: &[u8]) -> Result<Option<Vec<u32>>, Fault> {
+    let document = document::read(json).map_err(|error| unreadable(&error))?;
+    check_prompt(&document.prompt)?;
+    let (Prompt::Chat { messages, tools, template_options: options }, Some(template)) =
+        (&document.prompt, &reader.template)
+    else {
+        return Err(invalid("this model has no chat template: send content, not messages"));
+    };
+    let implied = if document.implies_prefill() { Ending::ContinueFinalMessage } else { Ending::default() };
+    let ending = document.options.ending.unwrap_or(implied);
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let encoder = Encoder { is_reasoning_off: document.is_reasoning_off(), ..*encoder };
+    Ok(encoder.chat(template, &Chat { messages, tools: tools.as_deref(), options, ending, now })?.tokens)
+}
+
+fn detokenize(reader: &Reader, tokens: &[u32]) -> Result<Vec<u8>, Fault> {
+    if tokens.len() > TOKENS_MAX {
+        return Err(too_long());
+    }
+    reader.check_tokens(tokens)?;
+    let text = reader.tokenizer.decode_visible(tokens);
+    Ok(serialized(&json!({"content": text, "prompt": text})))
+}
+
+fn serialized(response: &Value) -> Vec<u8> {
+    response.to_string().into_bytes()
+}
+
+fn too_long() -> Fault {
+    invalid(format!("the text has more than {TOKENS_MAX} tokens: send it in parts"))
+}
