@@ -29,6 +29,11 @@ SCRIPTED = {
     "unannounced": {"says": ["<think>", "Let me see.", "</think>", '{"sum": 4}']},
     # It has the marks in its vocabulary, and no use for them.
     "plain": {"says": ["Perhaps."]},
+    # Its switch is `thinking`, and off by default.
+    "optional": {
+        "says": ["<think>", "Let me see.", "</think>", "Four."],
+        "template": TEMPLATE.replace("enable_thinking is false", "not thinking"),
+    },
 }
 
 
@@ -71,6 +76,12 @@ def test_a_schema_does_not_lead_a_model_into_reasoning(chat):
     seven = {"type": "json_schema", "json_schema": {"name": "seven", "schema": {"const": 7}}}
     response = chat.create(model="plain", messages=QUESTION, response_format=seven, n=8, seed=1)
     assert [choice.message.content for choice in response.choices] == ["7"] * 8
+
+
+def test_a_template_that_reads_only_thinking_keeps_its_default(chat):
+    assert not getattr(chat.create(model="optional", messages=QUESTION).choices[0].message, "reasoning_content", None)
+    message = chat.create(model="optional", messages=QUESTION, reasoning_effort="high").choices[0].message
+    assert (message.reasoning_content, message.content) == ("Let me see.", "Four.")
 
 
 def test_returned_reasoning_reaches_the_template(chat):

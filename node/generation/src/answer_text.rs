@@ -22,6 +22,8 @@ pub(super) struct AnswerText {
     response_stops: StopTexts,
     /// Where tools may be called. It never sees reasoning: a call that the model only considers is none.
     tool_calls: Option<ToolCallParser>,
+    /// The prompt continues a message after which an older release begins a new one.
+    is_prefilled: bool,
     tokens: usize,
     reasoning_tokens: usize,
     /// Bytes that come once more, and that the caller has: the answer was begun elsewhere.
@@ -53,6 +55,10 @@ impl AnswerText {
         if has_fixed_form { Self { response_stops: stops, ..text } } else { Self { stops, ..text } }
     }
 
+    pub(super) fn prefilled(self, is_prefilled: bool) -> Self {
+        Self { is_prefilled, ..self }
+    }
+
     /// Replays the tokens of another node, and returns whether the answer ended with them. The caller has the reasoning and
     /// the calls that came with these tokens.
     pub(super) fn resume(&mut self, begun: &ResumePoint, tokenizer: &TextTokenizer) -> bool {
@@ -75,9 +81,10 @@ impl AnswerText {
         self.parse(&piece, false)
     }
 
-    /// Whether the response has begun without the reasoning that would have been separated.
+    /// Whether the response has begun without the reasoning that would have been separated, so that every release
+    /// reads it alike.
     pub(super) fn has_skipped_reasoning(&self) -> bool {
-        let splitter = self.splitter.as_ref().filter(|splitter| splitter.separates());
+        let splitter = self.splitter.as_ref().filter(|splitter| splitter.separates() && !self.is_prefilled);
         splitter.is_some_and(|splitter| splitter.is_in_response() && !splitter.has_opened())
     }
 

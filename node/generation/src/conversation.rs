@@ -117,7 +117,9 @@ impl Encoder<'_> {
         {
             reasoning = self.syntax.and_then(|syntax| unfinished_reasoning(last, syntax));
             if last.role != "assistant" || reasoning.is_none() && !last.content.is_empty() {
-                return Ok((template.render(&chat, self.is_cancelled)?, Position::After));
+                // Some models reason before they continue a response.
+                let position = if last.role == "assistant" { Position::Before } else { Position::After };
+                return Ok((template.render(&chat, self.is_cancelled)?, position));
             }
             // The response has not begun, and a template would close the message's reasoning.
             chat = Chat { messages: earlier, ending: Ending::GenerationPrompt, ..chat };

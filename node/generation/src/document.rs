@@ -47,6 +47,7 @@ impl Document {
     }
 
     /// Turns reasoning on unless the caller has decided, as llama.cpp and Ollama do: some templates are off by default.
+    /// Like llama.cpp, it does not set `thinking`.
     pub(super) fn reason_by_default(&mut self) {
         if let Prompt::Chat { template_options, .. } = &mut self.prompt {
             template_options.entry(ENABLE_THINKING).or_insert(Value::Bool(true));

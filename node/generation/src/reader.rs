@@ -15,7 +15,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use crate::{
     FinishReason,
     answer_text::AnswerText,
-    constraint::{Constraint, Constraints, Grammar},
+    constraint::{Constraint, Constraints, Grammar, ResponseFormat},
     conversation::{Encoded, Encoder},
     document::{self, Document, Options},
     gone,
@@ -156,7 +156,7 @@ impl Reader {
         let chosen = sampling(request.sampling, self.sampling)?;
         let mut document = self.document(&mut request)?;
         let Prepared { prompt, grammar, reasoning_mark, mut text, start } =
-            self.prepare(&mut document, &request, is_cancelled)?;
+            self.prepare(&mut document, &request, self.cache.context, is_cancelled)?;
         let GenerateRequest { max_tokens, sampling: options, logprobs, caller, priority, begun, .. } =
             request;
         // Another node may be able to resume what was begun elsewhere.
@@ -198,6 +198,20 @@ impl Reader {
         Ok(Read::ToWrite(Box::new(ToWrite { wish, sampler, constraint, text, usage, tokens_max })))
     }
 
+    /// The prompt that a generation has for this document, with all its messages; `None` beyond `tokens_max`.
+    pub(super) fn prompt(
+        &self,
+        document: Bytes,
+        tokens_max: usize,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Option<Vec<u32>>, Fault> {
+        let mut request =
+            GenerateRequest { prompt: Prompt::Document(document), ..GenerateRequest::default() };
+        let mut document = self.document(&mut request)?;
+        document.options.may_drop_messages = false;
+        Ok(self.prepare(&mut document, &request, tokens_max, is_cancelled)?.prompt)
+    }
+
     /// Takes the prompt out of a request, with the options that belong to it.
     fn document(&self, request: &mut GenerateRequest) -> Result<Document, Fault> {
         let mut document = match take(&mut request.prompt) {
@@ -223,11 +237,12 @@ impl Reader {
         &self,
         document: &mut Document,
         request: &GenerateRequest,
+        context: usize,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Prepared, Fault> {
         let tokenizer = &*self.tokenizer;
         let mut rules = Rules::new(document, request.tells_tool_calls, self.template.as_ref(), tokenizer)?;
-        let encode = |ending| self.encode(document, ending, request, is_cancelled);
+        let encode = |ending| self.encode(document, ending, request, context, is_cancelled);
         let has_fixed_form = rules.has_fixed_form();
         // A fixed form is that of a whole message, and some templates cannot continue one: a new one begins then.
         let implies_prefill = document.implies_prefill() && !has_fixed_form;
@@ -235,8 +250,19 @@ impl Reader {
         let is_prefilled = prefill.is_some();
         let Encoded { tokens, reasoning, is_continued, dropped_messages } =
             prefill.map_or_else(|| encode(document.options.ending.unwrap_or_default()), Ok)?;
+        let position = reasoning.map(|(_, position)| position);
+        let continues_response = document.options.ending == Some(Ending::ContinueFinalMessage)
+            && is_continued
+            && position != Some(Position::Inside);
+        if continues_response && !matches!(document.response_format, ResponseFormat::Text) {
+            return Err(invalid(
+                "continue_final_message cannot be combined with a response format, which applies to a whole message: \
+                 leave out one of them",
+            ));
+        }
         let splitter = reasoning.and_then(|reasoning| rules.allow_reasoning(document, reasoning, tokenizer));
-        let may_open = reasoning.filter(|(_, position)| splitter.is_some() && *position == Position::Before);
+        let may_open = reasoning
+            .filter(|_| splitter.is_some() && matches!(position, Some(Position::Before | Position::After)));
         let reasoning_mark = may_open.and_then(|(syntax, _)| tokenizer.token(syntax.open));
         let Rules { grammar, tool_calls, has_dropped_tools, .. } = rules;
         let messages = u32::try_from(dropped_messages).unwrap_or(u32::MAX);
@@ -247,7 +273,8 @@ impl Reader {
         let last = tokens.as_ref().and_then(|tokens| tokens.last()).filter(|_| is_continued);
         let letters = last.map(|last| Detokenizer::behind(*last, tokenizer)).unwrap_or_default();
         let stops = StopTexts::new(request.stop.clone());
-        let text = AnswerText::new(letters, stops, splitter, tool_calls, has_fixed_form);
+        let text =
+            AnswerText::new(letters, stops, splitter, tool_calls, has_fixed_form).prefilled(is_prefilled);
         Ok(Prepared { prompt: tokens, grammar, reasoning_mark, text, start })
     }
 
@@ -264,13 +291,14 @@ impl Reader {
         document: &Document,
         ending: Ending,
         request: &GenerateRequest,
+        context: usize,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Encoded, Fault> {
         let encoder = Encoder {
             tokenizer: &self.tokenizer,
             syntax: self.reasoning,
             is_reasoning_off: document.is_reasoning_off(),
-            context: self.cache.context,
+            context,
             is_cancelled,
         };
         match &document.prompt {

@@ -54,7 +54,7 @@ pub(crate) enum Position {
     Opened,
     /// In the middle of reasoning that the caller supplied.
     Inside,
-    /// The template has closed it, or the response has begun.
+    /// The template has closed it, or another role's message is continued.
     After,
 }
 

@@ -41,7 +41,7 @@ impl Rules {
     ) -> Result<Self, Fault> {
         let has_dropped_tools = remove_unused_tools(document, template);
         let Document { prompt, response_format, tool_choice, options } = &*document;
-        let tools = match prompt {
+        let mut tools = match prompt {
             Prompt::Chat { tools: Some(tools), .. } => offered(tools),
             _ => Vec::new(),
         };
@@ -57,6 +57,9 @@ impl Rules {
             }
         }
         let is_optional = !is_forced && matches!(response_format, ResponseFormat::Text);
+        for tool in &mut tools {
+            tool.is_strict |= !is_optional;
+        }
         let wanted: Vec<_> = match tool_choice {
             ToolChoice::Named(name) => tools.iter().filter(|tool| tool.name == *name).collect(),
             ToolChoice::Auto if is_optional && !tools.iter().any(|tool| tool.is_strict) => Vec::new(),
@@ -98,8 +101,9 @@ impl Rules {
         let separates = document.options.separates_reasoning && position != Position::After;
         if let Some(grammar) = &mut self.grammar {
             // Inline reasoning would become part of a text that has to match the grammar as a whole.
-            let may_reason = separates || self.allows_text && position != Position::After;
-            if !may_reason || position == Position::Before && document.is_reasoning_off() {
+            let may_reason = separates && !(position == Position::Before && document.is_reasoning_off());
+            // Free text can always hold a block, and a call in it must not count.
+            if !may_reason && !self.allows_text {
                 return None;
             }
             grammar.text = after_reasoning(&grammar.text, syntax, position, tokenizer);
@@ -130,13 +134,15 @@ fn after_reasoning(
 ) -> String {
     let block = match (position, tokenizer.token(open)) {
         // Only as a whole token: a model that does not reason must not be led into the block by a `<`.
-        (Position::Before, Some(token)) => format!("(<[{token}]> reasoning)?"),
-        (Position::Before, None) => format!("({} reasoning)?", json!(open)),
+        (Position::Before | Position::After, Some(token)) => format!("(<[{token}]> reasoning)?"),
+        (Position::Before | Position::After, None) => format!("({} reasoning)?", json!(open)),
         _ => "reasoning".to_owned(),
     };
     let special = special_token(close, tokenizer).map(|token| format!(" | REASONING <[{token}]>"));
     let (special, close) = (special.unwrap_or_default(), json!(close));
     let response = grammar.replacen("start:", "after-reasoning:", 1);
+    // The lexer takes the longest match, so free text before calls would swallow a mark that is spelled out.
+    let response = response.replacen("\nTEXT: ", &format!("\nTEXT: ~({} /(?s:.*)/) & ", json!(open)), 1);
     format!(
         "start: {block} after-reasoning\n\
          reasoning: (reasoning-text{special}) /[ \\n\\r\\t]{{1,4}}/?\n\

@@ -318,6 +318,7 @@ async fn requests_that_make_no_sense_are_refused_in_words() {
         (request(""), "the prompt is empty"),
         (request(&"x".repeat(CONTEXT)), "shorten it"),
         (request(&"x".repeat(4 << 20)), "has more than 1000 tokens"),
+        (request(&"x".repeat(5 << 20)), "bytes: at most"),
         (GenerateRequest { max_tokens: Some(0), ..request("x") }, "max_tokens is 0"),
         (GenerateRequest { prompt: chat, ..request("") }, "no chat template"),
         (GenerateRequest { prompt: Prompt::Tokens(vec![1, 257]), ..request("") }, "no token 257"),
@@ -329,7 +330,7 @@ async fn requests_that_make_no_sense_are_refused_in_words() {
         assert_eq!(fault.code, FaultCode::InvalidParams);
         assert!(fault.message.contains(words), "{fault}");
         // Gateways route on the wording of these faults, also those of other releases.
-        let is_context = ["shorten it", "has more than 1000 tokens"].contains(&words);
+        let is_context = ["shorten it", "has more than 1000 tokens", "bytes: at most"].contains(&words);
         assert_eq!(lineside_gateway_upstream::is_context_fault(&fault), is_context, "{fault}");
     }
     // To the last place of the context, and not further.

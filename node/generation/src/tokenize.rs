@@ -1,17 +1,14 @@
 //! `/tokenize` and `/detokenize` in the forms of llama.cpp and vLLM: a JSON request to a JSON response. Pure.
 
-use std::time::UNIX_EPOCH;
-
+use bytes::Bytes;
 use lineside_wire::Fault;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
 
 use crate::{
     conversation::Encoder,
-    document,
     reader::Reader,
-    request::{Ending, PROMPT_BYTES_MAX, Prompt, check_prompt, invalid, unreadable},
-    template::Chat,
+    request::{PROMPT_BYTES_MAX, invalid},
 };
 
 /// Most tokens of a request or a response: twice the longest usual context, since clients count to learn what to cut.
@@ -36,7 +33,7 @@ struct Request {
 /// What is wrong with the request.
 pub(super) fn answer(
     reader: &Reader,
-    json: &[u8],
+    json: &Bytes,
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Vec<u8>, Fault> {
     if json.len() > PROMPT_BYTES_MAX {
@@ -62,7 +59,9 @@ pub(super) fn answer(
         // The two servers have opposite defaults.
         (Some(text), None, None, None) => encoder.text(&text, request.add_special.unwrap_or(false))?,
         (None, Some(text), None, None) => encoder.text(&text, request.add_special.unwrap_or(true))?,
-        (None, None, Some(_), None) if request.add_special != Some(true) => chat(reader, &encoder, json)?,
+        (None, None, Some(_), None) if request.add_special != Some(true) => {
+            reader.prompt(json.clone(), TOKENS_MAX, is_cancelled)?
+        }
         (None, None, Some(_), None) => {
             return Err(invalid(
                 "add_special does not apply to messages: the chat template writes special tokens",
@@ -84,22 +83,6 @@ pub(super) fn answer(
     let mut response = json!({"count": tokens.len(), "max_model_len": reader.cache.context});
     response["tokens"] = tokens.iter().map(token).collect();
     Ok(serialized(&response))
-}
-
-/// The tokens that a chat completion of these messages has as its prompt.
-fn chat(reader: &Reader, encoder: &Encoder<'_>, json: &[u8]) -> Result<Option<Vec<u32>>, Fault> {
-    let document = document::read(json).map_err(|error| unreadable(&error))?;
-    check_prompt(&document.prompt)?;
-    let (Prompt::Chat { messages, tools, template_options: options }, Some(template)) =
-        (&document.prompt, &reader.template)
-    else {
-        return Err(invalid("this model has no chat template: send content, not messages"));
-    };
-    let implied = if document.implies_prefill() { Ending::ContinueFinalMessage } else { Ending::default() };
-    let ending = document.options.ending.unwrap_or(implied);
-    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let encoder = Encoder { is_reasoning_off: document.is_reasoning_off(), ..*encoder };
-    Ok(encoder.chat(template, &Chat { messages, tools: tools.as_deref(), options, ending, now })?.tokens)
 }
 
 fn detokenize(reader: &Reader, tokens: &[u32]) -> Result<Vec<u8>, Fault> {

@@ -21,6 +21,7 @@ use serde_json::value::RawValue;
 pub(crate) use messages::{for_template, id_for_template, name_results};
 pub use offered::ToolChoice;
 pub(crate) use offered::{OfferedTool, offered};
+use schema::Budget;
 pub(crate) use syntax::{ToolSupport, ToolSyntax};
 
 /// Bytes of a call within which each piece is checked at once, so that text which only resembles a call is not held back:
@@ -33,6 +34,8 @@ pub(super) struct ToolCallParser {
     marks: Vec<(u32, &'static str)>,
     /// Tools that there are: what names another one is no call.
     tools: Vec<OfferedTool>,
+    /// For typing the values of all calls in the XML format, on the model's thread.
+    budget: Budget,
     state: State,
     /// Text that could still belong to a call.
     held: String,
@@ -81,6 +84,7 @@ impl ToolCallParser {
             syntax,
             marks,
             tools,
+            budget: Budget::new(),
             state: State::Start,
             held: String::new(),
             has_calls: false,
@@ -198,9 +202,13 @@ impl ToolCallParser {
                 }
             }
             ToolSyntax::Llama | ToolSyntax::Mistral if is_over => json(text.len(), text.len()),
-            ToolSyntax::Xml if may_end(xml::FUNCTION_END) => {
-                xml::scan(text, self.held[..from].ends_with(xml::FUNCTION), &self.tools, is_over)
-            }
+            ToolSyntax::Xml if may_end(xml::FUNCTION_END) || may_end(ToolSyntax::END) => xml::scan(
+                text,
+                self.held[..from].ends_with(xml::FUNCTION),
+                &self.tools,
+                is_over,
+                &self.budget,
+            ),
             ToolSyntax::Ministral if may_end("}") => self.scan_ministral(text),
             ToolSyntax::Llama | ToolSyntax::Mistral | ToolSyntax::Xml | ToolSyntax::Ministral => {
                 Scan::Incomplete

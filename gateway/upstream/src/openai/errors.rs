@@ -23,8 +23,13 @@ const CONTEXT_PHRASES: [&str; 8] = [
 ];
 
 /// How a node's messages begin, and what they contain. Released nodes have no code for these faults.
-const NODE_PHRASES: [(&str, &str); 2] =
-    [("the prompt has ", "the model's context ends at "), ("max_tokens is ", "the model's context of ")];
+const NODE_PHRASES: [(&str, &str); 4] = [
+    ("the prompt has ", "the model's context ends at "),
+    ("max_tokens is ", "the model's context of "),
+    // Too long even to be tokenized.
+    ("the prompt has ", " bytes: at most "),
+    ("the model's chat template expands ", " bytes: shorten them"),
+];
 
 /// Why a 2xx response is no result.
 #[derive(Clone, Debug, PartialEq, Eq)]

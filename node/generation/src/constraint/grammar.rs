@@ -6,7 +6,7 @@ mod tests;
 
 use serde_json::{Value, json, value::RawValue};
 
-use crate::tools::{OfferedTool, ToolSyntax, xml};
+use crate::tools::{OfferedTool, ToolSyntax, schema::Budget, xml};
 
 /// Longest schema, in bytes, whose parts the library merges: it copies them for that, or compares each with each. Without that
 /// one of this length takes 7 MiB and a quarter of a second at most, which grow with its square.
@@ -125,8 +125,9 @@ impl Calls<'_> {
         if self.syntax == ToolSyntax::Xml {
             grammar.text += &parameters::raw_text();
         }
+        let budget = Budget::new();
         for (rule, tool) in names.iter().zip(self.tools) {
-            self.add_tool(rule, tool, &mut grammar)
+            self.add_tool(rule, tool, &budget, &mut grammar)
                 .map_err(|error| format!("the tool {}: {error}", tool.name))?;
         }
         Ok(grammar)
@@ -158,7 +159,13 @@ impl Calls<'_> {
     }
 
     /// Adds the rule for the name and the arguments of a tool.
-    fn add_tool(self, rule: &str, tool: &OfferedTool, grammar: &mut Grammar) -> Result<(), String> {
+    fn add_tool(
+        self,
+        rule: &str,
+        tool: &OfferedTool,
+        budget: &Budget,
+        grammar: &mut Grammar,
+    ) -> Result<(), String> {
         let parameters = match &tool.parameters {
             Some(_) if self.is_optional && !tool.is_strict => json!({"type": "object"}),
             Some(parameters) => read(parameters)?,
@@ -184,7 +191,7 @@ impl Calls<'_> {
             ToolSyntax::Xml => (json!(format!("{}>\n", tool.name)).to_string(), json!(xml::FUNCTION_END)),
         };
         let given = if self.syntax == ToolSyntax::Xml {
-            parameters::rules(rule, &parameters, grammar)?
+            parameters::rules(rule, &parameters, budget, grammar)?
         } else {
             grammar.add_schema(parameters)?
         };

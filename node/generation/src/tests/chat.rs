@@ -123,6 +123,12 @@ async fn a_call_inside_reasoning_is_none_and_one_call_can_be_the_limit() {
     check(&line, chat(&considered, &json!({"tools": tools()})), response(CALL, "No.", 0)).await;
     let inline = json!({"tools": tools(), "reasoning_format": null});
     check(&line, chat(&considered, &inline), response("", &considered, 0)).await;
+    let strict = json!([{"function": {"name": "halt", "strict": true}}]);
+    let off = json!({"tools": strict, "reasoning_effort": "none"});
+    let closed = chat(&format!("<think></think>{considered}"), &off);
+    check(&line, closed, response("", &considered, 0)).await;
+    let no_switch = Line::with_template(1, Some(&TEMPLATE.replace("enable_thinking is false", "false")));
+    check(&no_switch, chat(&considered, &off), response(CALL, "No.", 0)).await;
     let two = format!("<think>Hm.</think>{CALL}\n{CALL}");
     for (choice, is_parallel, calls) in [("auto", true, 2), ("auto", false, 1), ("required", false, 1)] {
         let more = json!({"tools": tools(), "tool_choice": choice, "parallel_tool_calls": is_parallel});
@@ -177,6 +183,7 @@ async fn a_final_message_of_the_assistant_is_continued() {
             json!({"messages": begun, "continue_final_message": true}),
             response("", " four.", 0),
         ),
+        ("It is<think>Hm.</think>four.", json!({"messages": begun}), response("Hm.", "four.", 0)),
         ("Four.", json!({"messages": begun, "add_generation_prompt": true}), response("", "Four.", 0)),
         ("Four.", json!({"messages": begun, "response_format": seven()}), response("", "7", 0)),
         (
@@ -192,6 +199,11 @@ async fn a_final_message_of_the_assistant_is_continued() {
     ] {
         assert_eq!(Run::of(&line, chat(script, &more)).await.unwrap().after(&[]), expected, "{more}");
     }
+    // An older release would begin a new message, with or without reasoning.
+    let run = Run::of(&line, chat("It is four.", &json!({"messages": begun}))).await.unwrap();
+    assert!(run.start.is_revised && !run.tokens.iter().any(|token| token.has_skipped_reasoning));
+    let both = json!({"messages": begun, "continue_final_message": true, "response_format": seven()});
+    assert!(Run::of(&line, chat("", &both)).await.err().unwrap().message.contains("cannot be combined"));
 }
 
 #[tokio::test]
@@ -229,4 +241,35 @@ async fn tools_are_dropped_without_a_place_and_rejected_in_an_unknown_format() {
     assert!(unknown.generator.info().diagnostics[0].contains("not supported"));
     assert!(Run::of(&unknown, request("auto")).await.err().unwrap().message.contains("not supported"));
     assert!(Run::of(&unknown, request("none")).await.unwrap().start.dropped.is_empty());
+}
+
+#[tokio::test]
+async fn tokenizing_gives_the_prompt_of_the_generation() {
+    let line = Line::with_template(1, Some(TEMPLATE));
+    let count = async |request: &GenerateRequest| {
+        let Prompt::Document(document) = &request.prompt else { panic!("{request:?}") };
+        let response = line.generator.tokenize(document.clone()).unwrap().await.unwrap();
+        serde_json::from_slice::<Value>(&response).unwrap()["tokens"].as_array().unwrap().len()
+    };
+    let begun = json!([{"role": "user", "content": "Hi"}, {"role": "assistant", "content": "It is"}]);
+    for more in [
+        json!({"chat_template_kwargs": {"is_off": true}}),
+        json!({"tools": tools(), "tool_choice": "none"}),
+        json!({"messages": begun, "response_format": seven()}),
+    ] {
+        let request = chat("", &more);
+        assert_eq!(
+            count(&request).await,
+            Run::of(&line, request).await.unwrap().end.usage.prompt_tokens,
+            "{more}"
+        );
+    }
+    let long = vec![json!({"role": "user", "content": "x".repeat(CONTEXT)}); 2];
+    assert!(count(&chat("", &json!({"messages": long, "may_drop": ["messages"]}))).await > 2 * CONTEXT);
+}
+
+#[test]
+fn a_template_that_expands_too_far_is_a_context_error() {
+    let fault = crate::request::invalid(crate::template::TemplateError::TooLong.to_string());
+    assert!(lineside_gateway_upstream::is_context_fault(&fault));
 }

@@ -5,12 +5,13 @@ use serde_json::value::RawValue;
 use super::{OfferedTool, ToolCallParser, ToolSyntax};
 
 /// What the bytes from 128 on stand for, so that random input comes close to calls.
-const PIECES: [&str; 16] = [
+const PIECES: [&str; 17] = [
     "<tool_call>",
     "</tool_call>",
     "<function=f>",
     "</function>",
     "<parameter=a>",
+    "<parameter=b>",
     "</parameter>",
     "[TOOL_CALLS]",
     "f[ARGS]",
@@ -35,7 +36,8 @@ pub fn tool_calls(bytes: &[u8]) {
     };
     let answer: String = bytes.iter().map(piece).collect();
     let characters: Vec<_> = answer.split_inclusive(|_: char| true).collect();
-    let tools = [OfferedTool { name: "f".to_owned(), parameters: None, is_strict: false }];
+    let keys = ["a", "b"].map(str::to_owned).into();
+    let tools = [OfferedTool { name: "f".to_owned(), parameters: None, keys, is_strict: false }];
     for syntax in ToolSyntax::ALL {
         let read = |pieces: &[&str]| {
             let mut parser = ToolCallParser::new(syntax, Vec::new(), &tools);

@@ -1,5 +1,7 @@
 //! The tools of a request, and which of them the model is to call.
 
+use std::collections::{HashMap, HashSet};
+
 use serde::Deserialize;
 use serde_json::{Value, value::RawValue};
 
@@ -23,7 +25,9 @@ pub(crate) struct OfferedTool {
     pub(crate) name: String,
     /// The schema of its arguments; `None` where it takes none.
     pub(crate) parameters: Option<Box<RawValue>>,
-    /// Whether its arguments must meet that schema even where the model is free not to call it.
+    /// The keys of the `properties` of that schema.
+    pub(crate) keys: HashSet<String>,
+    /// Whether a grammar holds its arguments to that schema.
     pub(crate) is_strict: bool,
 }
 
@@ -41,11 +45,18 @@ pub(crate) fn offered(tools: &RawValue) -> Vec<OfferedTool> {
         #[serde(default)]
         strict: Value,
     }
+    #[derive(Deserialize)]
+    struct Schema<'a> {
+        #[serde(borrow)]
+        properties: HashMap<String, &'a RawValue>,
+    }
     let tools: Vec<&RawValue> = serde_json::from_str(tools.get()).unwrap_or_default();
     let tool = |tool: &RawValue| {
         let Tool { function } = serde_json::from_str(tool.get()).ok()?;
         let Function { name, parameters, strict } = serde_json::from_str(function.get()).ok()?;
-        Some(OfferedTool { name, parameters, is_strict: strict == true })
+        let schema = parameters.as_ref().and_then(|json| serde_json::from_str::<Schema<'_>>(json.get()).ok());
+        let keys = schema.into_iter().flat_map(|schema| schema.properties.into_keys()).collect();
+        Some(OfferedTool { name, parameters, keys, is_strict: strict == true })
     };
     tools.into_iter().filter_map(tool).collect()
 }

@@ -1,6 +1,6 @@
 //! What a JSON schema says about one value, with its references and combinators resolved.
 
-use std::slice;
+use std::{cell::Cell, slice};
 
 use serde_json::Value;
 
@@ -10,6 +10,50 @@ const STEPS_MAX: usize = 8192;
 
 /// References and combinators within each other; a cycle of them ends here.
 const DEPTH_MAX: usize = 32;
+
+/// Work for all schemas of one grammar, or all calls of one response: some tens of milliseconds. An ordinary tool takes a
+/// few hundred steps.
+const BUDGET_STEPS: usize = 256 << 10;
+
+/// Bytes that are parsed, hashed or compared in one step.
+const BYTES_PER_STEP: usize = 16;
+
+/// Keywords that [`Alternative::admits`] does not evaluate, with the type that they constrain; `None` is any.
+const UNCHECKED: [(Option<Type>, &[&str]); 4] = [
+    (None, &["not", "if"]),
+    (Some(Type::String), &["minLength", "maxLength", "pattern", "format"]),
+    (Some(Type::Array), &["minItems", "maxItems", "prefixItems", "contains", "uniqueItems"]),
+    (Some(Type::Object), &["minProperties", "maxProperties", "patternProperties", "propertyNames"]),
+];
+
+/// The steps that are left of [`BUDGET_STEPS`]. Tools, calls, parameters and alternatives multiply, so they share one.
+#[derive(Debug)]
+pub(crate) struct Budget(Cell<usize>);
+
+impl Budget {
+    pub(crate) const fn new() -> Self {
+        Self(Cell::new(BUDGET_STEPS))
+    }
+
+    /// Charges for reading a text. `None` once the budget is used up.
+    pub(super) fn read(&self, text: &str) -> Option<()> {
+        self.spend(1 + text.len() / BYTES_PER_STEP)
+    }
+
+    fn spend(&self, steps: usize) -> Option<()> {
+        let left = self.0.get().checked_sub(steps);
+        self.0.set(left.unwrap_or_default());
+        left.map(drop)
+    }
+
+    /// Charges for the lists of a part, which the users of an [`Alternative`] scan.
+    fn scan(&self, part: &Value) -> Option<()> {
+        let lists = ["type", "enum", "required"].into_iter().filter_map(|name| part[name].as_array());
+        let items = lists.flatten().map(|item| item.as_str().unwrap_or_default());
+        let keys = part["properties"].as_object().into_iter().flat_map(serde_json::Map::keys);
+        items.chain(keys.map(String::as_str)).try_for_each(|text| self.read(text))
+    }
+}
 
 /// The type of a JSON value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,22 +138,64 @@ impl<'a> Alternative<'a> {
         self.keyword("const").next().map(slice::from_ref).or_else(listed)
     }
 
-    /// The schemas that apply to a property of an object.
-    pub(crate) fn property(&self, key: &str) -> Vec<&'a Value> {
+    /// The schemas that apply to a property of an object. `None` once the budget is used up.
+    pub(crate) fn property(&self, key: &str, budget: &Budget) -> Option<Vec<&'a Value>> {
+        self.0.iter().try_for_each(|_| budget.read(key))?;
         let declared: Vec<_> =
             self.keyword("properties").filter_map(|properties| properties.get(key)).collect();
-        if declared.is_empty() { self.keyword("additionalProperties").collect() } else { declared }
+        Some(if declared.is_empty() { self.keyword("additionalProperties").collect() } else { declared })
+    }
+
+    /// Whether a value is known to meet all parts: not where one of [`UNCHECKED`] applies.
+    pub(super) fn admits(&self, value: &Value, root: &'a Value, budget: &Budget) -> bool {
+        let unchecked = UNCHECKED.iter().filter(|(kind, _)| kind.is_none_or(|kind| kind.includes(value)));
+        let meets = |schemas: Option<Vec<&'a Value>>, value: &Value| {
+            let allowed = schemas.and_then(|schemas| alternatives(&schemas, root, budget));
+            allowed.iter().flatten().any(|alternative| alternative.admits(value, root, budget))
+        };
+        let bounds = |name: &'static str| self.keyword(name).filter_map(Value::as_f64);
+        Type::ALL.into_iter().any(|kind| kind.includes(value) && self.allows(kind))
+            && unchecked.flat_map(|(_, names)| *names).all(|name| self.keyword(name).next().is_none())
+            && self.keyword("const").all(|constant| constant == value)
+            && self.keyword("enum").filter_map(Value::as_array).all(|values| values.contains(value))
+            && match value {
+                Value::Array(items) => {
+                    items.iter().all(|item| meets(Some(self.keyword("items").collect()), item))
+                }
+                Value::Object(members) => {
+                    self.required().all(|key| members.contains_key(key))
+                        && members.iter().all(|(key, member)| meets(self.property(key, budget), member))
+                }
+                scalar => scalar.as_f64().is_none_or(|number| {
+                    bounds("minimum").all(|bound| bound <= number)
+                        && bounds("exclusiveMinimum").all(|bound| bound < number)
+                        && bounds("maximum").all(|bound| number <= bound)
+                        && bounds("exclusiveMaximum").all(|bound| number < bound)
+                        && bounds("multipleOf").all(|factor| (number / factor).fract() == 0.0)
+                }),
+            }
+    }
+
+    /// The keys that an object must have.
+    pub(crate) fn required(&self) -> impl Iterator<Item = &'a str> {
+        self.keyword("required").filter_map(Value::as_array).flatten().filter_map(Value::as_str)
     }
 }
 
 /// The ways to meet all of `schemas`, whose references point into `root`. `None` where a reference leads nowhere, or a limit
 /// is exceeded.
-pub(crate) fn alternatives<'a>(schemas: &[&'a Value], root: &'a Value) -> Option<Vec<Alternative<'a>>> {
-    let mut resolver = Resolver { root, steps_left: STEPS_MAX };
+pub(crate) fn alternatives<'a>(
+    schemas: &[&'a Value],
+    root: &'a Value,
+    budget: &Budget,
+) -> Option<Vec<Alternative<'a>>> {
+    budget.spend(1)?;
+    let mut resolver = Resolver { root, budget, steps_left: STEPS_MAX };
     let mut all = vec![Alternative(Vec::new())];
     for schema in schemas {
         all = resolver.narrow(&all, [*schema], 0)?;
     }
+    all.iter().flat_map(|alternative| &alternative.0).try_for_each(|part| budget.scan(part))?;
     Some(all)
 }
 
@@ -118,12 +204,13 @@ pub(crate) fn referenced<'a>(reference: &str, root: &'a Value) -> Option<&'a Val
     root.pointer(reference.strip_prefix('#')?)
 }
 
-struct Resolver<'a> {
+struct Resolver<'a, 'b> {
     root: &'a Value,
+    budget: &'b Budget,
     steps_left: usize,
 }
 
-impl<'a> Resolver<'a> {
+impl<'a> Resolver<'a, '_> {
     /// The ways to meet one of `known` and one of `choices`.
     fn narrow(
         &mut self,
@@ -135,9 +222,11 @@ impl<'a> Resolver<'a> {
         for schema in choices {
             let steps = known.iter().map(|known| known.0.len()).sum::<usize>() + known.len() + 1;
             self.steps_left = self.steps_left.checked_sub(steps).filter(|_| depth < DEPTH_MAX)?;
+            self.budget.spend(steps)?;
             let with = |known: &Alternative<'a>| Alternative([known.0.as_slice(), &[schema]].concat());
             let mut narrowed: Vec<_> = known.iter().map(with).collect();
             if let Some(reference) = schema["$ref"].as_str() {
+                self.budget.read(reference)?;
                 narrowed = self.narrow(&narrowed, [referenced(reference, self.root)?], depth + 1)?;
             }
             for part in schema["allOf"].as_array().into_iter().flatten() {

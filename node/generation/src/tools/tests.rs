@@ -9,7 +9,7 @@ use crate::{
 };
 
 fn parser(syntax: ToolSyntax) -> ToolCallParser {
-    let look = json!({"name": "look", "parameters": {"properties": {"at": {"type": "string"}}}});
+    let look = json!({"name": "look", "parameters": {"properties": {"at": {"type": "string"}, "n": {}}}});
     let tools = json!([{"type": "function", "function": look}, {"function": {"name": "weld"}}]);
     let tools = RawValue::from_string(tools.to_string()).unwrap();
     ToolCallParser::new(syntax, Vec::new(), &offered(&tools))
@@ -137,7 +137,8 @@ fn a_call_is_told_as_soon_as_it_is_whole_and_text_at_once() {
 #[test]
 fn xml_strings_are_kept_exactly() {
     let long = "if a < b:\n    pass\n".repeat(20);
-    let tags = "a</parameter>\n</function>\n</tool_call>\n</parameter> b";
+    let tags =
+        "a</parameter>\n<parameter=at></parameter><parameter=x></parameter>\n</function>\n</parameter> b";
     for value in ["", "\n", "  two\n\n\tlines \n", "\"quoted\" \\n", "Größe", tags, &long] {
         let answer = format!(
             "So:\n\n<tool_call>\n<function=look>\n<parameter=at>\n{value}\n</parameter>\n</function>"
@@ -150,9 +151,54 @@ fn xml_strings_are_kept_exactly() {
 }
 
 #[test]
+fn a_closing_tag_within_a_line_counts_where_an_unconstrained_call_goes_on() {
+    let call = |rest: &str| {
+        format!("<tool_call>\n<function=look>\n<parameter=at>\nlid{rest}</function>\n</tool_call>")
+    };
+    let two = call("</parameter>\n<parameter=n>\n2\n</parameter>\n");
+    let both = ("look", json!({"at": "lid", "n": 2}));
+    let expected = calls(&[("look", json!({"at": "lid"})), both]);
+    assert_eq!(parsed(ToolSyntax::Xml, &(call("</parameter>\n") + &two)), (String::new(), expected));
+
+    let mut strict = parser(ToolSyntax::Xml);
+    strict.tools[0].is_strict = true;
+    assert_eq!(
+        read(strict, &[&two]).1,
+        calls(&[("look", json!({"at": "lid</parameter>\n<parameter=n>\n2"}))])
+    );
+}
+
+#[test]
+fn xml_values_are_untyped_once_a_response_has_used_its_budget() {
+    let arguments = |parameters: Value, calls: usize| {
+        let tools = offered(&raw(&json!([{"function": {"name": "f", "parameters": parameters}}])));
+        let answer = "<function=f><parameter=a>5</parameter></function>".repeat(calls);
+        let chunk = ToolCallParser::new(ToolSyntax::Xml, Vec::new(), &tools).push(&answer);
+        [0, calls - 1].map(|at| chunk.calls[at].arguments.clone())
+    };
+    let (string, number) = (r#"{"a":"5"}"#, r#"{"a":5}"#);
+    let (any, listed) = (vec![json!({}); 200], vec!["5"; 3000]);
+    assert_eq!(arguments(json!({"properties": {"a": {"type": "string"}}}), 128), [string; 2]);
+    assert_eq!(arguments(json!({"properties": {"a": {"enum": listed}}}), 128), [string, number]);
+    let multiplied = json!({"anyOf": any, "properties": {"a": {"enum": listed, "anyOf": any}}});
+    assert_eq!(arguments(multiplied, 1), [number; 2]);
+}
+
+#[test]
 fn xml_values_are_typed_by_the_schema() {
     let optional = |kind: &str| json!({"anyOf": [{"type": kind}, {"type": "null"}]});
+    let or_string = |other: Value| json!({"anyOf": [{"type": "string"}, other]});
+    let from_ten = json!({"type": "integer", "minimum": 10});
+    let codes = json!({"type": "array", "items": {"$ref": "#/$defs/code"}});
     for (schema, text, expected) in [
+        (or_string(from_ten.clone()), "5", r#""5""#),
+        (or_string(from_ten), "10", "10"),
+        (or_string(json!({"const": 1})), "2", r#""2""#),
+        (or_string(codes.clone()), r#"["a"]"#, r#"["a"]"#),
+        (or_string(codes), "[1]", r#""[1]""#),
+        (or_string(json!({"type": "object", "required": ["b"]})), "{}", r#""{}""#),
+        (or_string(json!({"type": "array", "minItems": 1})), "[]", r#""[]""#),
+        (json!({"anyOf": [{"const": "all"}, {"type": "array", "minItems": 1}]}), "[1]", "[1]"),
         (json!({"type": "string"}), "123", r#""123""#),
         (json!({"type": "string"}), "true", r#""true""#),
         (json!({"type": "string"}), "null", r#""null""#),

@@ -8,11 +8,13 @@
 //! </function>
 //! ```
 
+use std::collections::HashSet;
+
 use serde_json::{Value, json, value::RawValue};
 
 use super::{
-    OfferedTool, Scan, new_call,
-    schema::{Alternative, Type, alternatives},
+    OfferedTool, Scan, ToolSyntax, new_call,
+    schema::{Alternative, Budget, Type, alternatives},
 };
 
 pub(crate) const FUNCTION: &str = "<function=";
@@ -27,12 +29,12 @@ enum Mismatch {
 }
 
 /// Reads the text after `<tool_call>`, or after `<function=` if `is_bare`. `is_over` says that no more text will come.
-pub(super) fn scan(text: &str, is_bare: bool, tools: &[OfferedTool], is_over: bool) -> Scan {
+pub(super) fn scan(text: &str, is_bare: bool, tools: &[OfferedTool], is_over: bool, budget: &Budget) -> Scan {
     let read = |is_lenient| -> Result<Scan, Mismatch> {
         let (name, rest) = tag_name(if is_bare { text } else { after(text, FUNCTION)? })?;
         let tool = tools.iter().find(|tool| tool.name == name).ok_or(Mismatch::Invalid)?;
-        let (parameters, rest) = parameters(rest, is_lenient)?;
-        Ok(Scan::Calls(text.len() - rest.len(), vec![new_call(name, arguments(tool, &parameters))]))
+        let (parameters, rest) = parameters(rest, tool, is_lenient)?;
+        Ok(Scan::Calls(text.len() - rest.len(), vec![new_call(name, arguments(tool, &parameters, budget))]))
     };
     match read(false) {
         Ok(scan) => scan,
@@ -58,8 +60,12 @@ fn tag_name(text: &str) -> Result<(&str, &str), Mismatch> {
 type Parameters<'a> = Vec<(&'a str, &'a str)>;
 
 /// The parameters up to `</function>`, and the text after that.
-fn parameters(mut text: &str, is_lenient: bool) -> Result<(Parameters<'_>, &str), Mismatch> {
-    let mut parameters = Vec::new();
+fn parameters<'a>(
+    mut text: &'a str,
+    tool: &OfferedTool,
+    is_lenient: bool,
+) -> Result<(Parameters<'a>, &'a str), Mismatch> {
+    let (mut parameters, mut used) = (Vec::new(), HashSet::new());
     loop {
         match after(text, FUNCTION_END) {
             Ok(rest) => return Ok((parameters, rest)),
@@ -67,7 +73,10 @@ fn parameters(mut text: &str, is_lenient: bool) -> Result<(Parameters<'_>, &str)
             Err(Mismatch::Invalid) => {}
         }
         let (key, rest) = tag_name(after(text, PARAMETER)?)?;
-        let (value, rest) = value(rest, is_lenient).ok_or(Mismatch::Incomplete)?;
+        used.insert(key);
+        // A grammar puts each closing tag in its place, and has checked the value up to there.
+        let goes_on = |rest: &str| !tool.is_strict && continues_call(rest, tool, &used);
+        let (value, rest) = value(rest, is_lenient, goes_on).ok_or(Mismatch::Incomplete)?;
         // One line break on each side belongs to the tags.
         let value = value.strip_prefix('\n').unwrap_or(value);
         parameters.push((key, value.strip_suffix('\n').unwrap_or(value)));
@@ -75,36 +84,55 @@ fn parameters(mut text: &str, is_lenient: bool) -> Result<(Parameters<'_>, &str)
     }
 }
 
+/// Whether a text begins with a declared parameter that the call still lacks, or with the end of the call.
+fn continues_call(text: &str, tool: &OfferedTool, used: &HashSet<&str>) -> bool {
+    if let Ok(rest) = after(text, FUNCTION_END) {
+        return [ToolSyntax::END, ToolSyntax::Xml.begin(), FUNCTION]
+            .iter()
+            .any(|tag| after(rest, tag).is_ok());
+    }
+    let key = after(text, PARAMETER).and_then(tag_name);
+    key.is_ok_and(|(key, _)| tool.keys.contains(key) && !used.contains(key))
+}
+
 /// A value with its line breaks, and the text after its closing tag. A value may contain tags, as source code does: the one
-/// that closes it precedes another tag of the call, and starts a line if the value did. `is_lenient` is the last resort for
-/// models that misplace or omit it.
-fn value(text: &str, is_lenient: bool) -> Option<(&str, &str)> {
+/// that closes it precedes another tag of the call, and starts a line if the value did, unless the call clearly `goes_on`
+/// after it. `is_lenient` is the last resort for models that misplace or omit it.
+fn value(text: &str, is_lenient: bool, goes_on: impl Fn(&str) -> bool) -> Option<(&str, &str)> {
     let is_tag = |rest: &str| rest.starts_with(PARAMETER) || rest.starts_with(FUNCTION_END);
     text.match_indices('<').find_map(|(at, _)| {
         let (value, rest) = text.split_at(at);
         let Some(rest) = rest.strip_prefix(PARAMETER_END) else {
             return (is_lenient && value.ends_with('\n') && is_tag(rest)).then_some((value, rest));
         };
-        let is_placed = is_lenient || value.ends_with('\n') || !value.starts_with('\n');
+        let is_placed = is_lenient || value.ends_with('\n') || !value.starts_with('\n') || goes_on(rest);
         (is_placed && is_tag(rest.trim_start())).then_some((value, rest))
     })
 }
 
-/// The parameters as a JSON object.
-fn arguments(tool: &OfferedTool, parameters: &[(&str, &str)]) -> String {
-    let root = tool.parameters.as_ref().and_then(|json| serde_json::from_str(json.get()).ok());
-    let root: Value = root.unwrap_or_default();
-    let objects = alternatives(&[&root], &root).unwrap_or_default();
+/// The parameters as a JSON object. Once the budget is used up, values are read as if they had no schema.
+fn arguments(tool: &OfferedTool, parameters: &[(&str, &str)], budget: &Budget) -> String {
+    let schema = tool.parameters.as_deref().map(RawValue::get).filter(|json| budget.read(json).is_some());
+    let root: Value = schema.and_then(|json| serde_json::from_str(json).ok()).unwrap_or_default();
+    let objects = alternatives(&[&root], &root, budget).unwrap_or_default();
+    let allowed = |key: &str| {
+        let mut allowed = Vec::new();
+        for object in &objects {
+            let schemas = object.property(key, budget)?;
+            if !schemas.is_empty() {
+                allowed.extend(alternatives(&schemas, &root, budget)?);
+            }
+        }
+        Some(allowed)
+    };
     let member = |(key, text): &(&str, &str)| {
-        let schemas = objects.iter().map(|object| object.property(key)).filter(|schemas| !schemas.is_empty());
-        let allowed: Vec<_> = schemas.filter_map(|schemas| alternatives(&schemas, &root)).flatten().collect();
-        format!("{}:{}", json!(key), typed(text, &allowed))
+        format!("{}:{}", json!(key), typed(text, &allowed(key).unwrap_or_default(), &root, budget))
     };
     format!("{{{}}}", parameters.iter().map(member).collect::<Vec<_>>().join(","))
 }
 
-/// A value as JSON. Where a string is allowed too, only exact JSON of another allowed type is not a string.
-fn typed(text: &str, allowed: &[Alternative<'_>]) -> String {
+/// A value as JSON. Where a string is allowed too, only exact JSON that meets another alternative is not a string.
+fn typed<'a>(text: &str, allowed: &[Alternative<'a>], root: &'a Value, budget: &Budget) -> String {
     let allows = |kind| allowed.is_empty() || allowed.iter().any(|alternative| alternative.allows(kind));
     let may_be_string = allows(Type::String);
     let json = match text.trim() {
@@ -117,7 +145,14 @@ fn typed(text: &str, allowed: &[Alternative<'_>]) -> String {
     let is_listed = || allowed.iter().filter_map(Alternative::values).flatten().any(|value| value == text);
     // A raw value keeps all digits of a number.
     let kind = serde_json::from_str::<&RawValue>(json).ok().map(|json| Type::of_json(json.get()));
+    let admits =
+        |value: &Value| allowed.is_empty() || allowed.iter().any(|one| one.admits(value, root, budget));
+    let fits = |kind| {
+        serde_json::from_str::<Value>(json).is_ok_and(|value| admits(&value))
+            // Neither reading is known to be valid, and a string seldom looks like these.
+            || matches!(kind, Type::Array | Type::Object) && allows(kind) && !admits(&json!(text))
+    };
     let is_json =
-        kind.is_some_and(|kind| !may_be_string || (kind != Type::String && allows(kind) && !is_listed()));
+        kind.is_some_and(|kind| !may_be_string || (kind != Type::String && !is_listed() && fits(kind)));
     if is_json { json.to_owned() } else { json!(text).to_string() }
 }

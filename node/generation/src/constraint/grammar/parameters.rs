@@ -11,7 +11,7 @@ use super::Grammar;
 use crate::{
     constraint::GRAMMAR_BYTES_MAX,
     tools::{
-        schema::{Alternative, Type, alternatives, referenced},
+        schema::{Alternative, Budget, Type, alternatives, referenced},
         xml::{PARAMETER, PARAMETER_END},
     },
 };
@@ -45,20 +45,26 @@ pub(super) fn raw_text() -> String {
 ///
 /// # Errors
 /// What is wrong with the schema, for the caller.
-pub(super) fn rules(rule: &str, root: &Value, grammar: &mut Grammar) -> Result<String, String> {
+pub(super) fn rules(
+    rule: &str,
+    root: &Value,
+    budget: &Budget,
+    grammar: &mut Grammar,
+) -> Result<String, String> {
     if !root.is_object() {
         return Err("a schema must be a JSON object".to_owned());
     }
-    let mut choices = Vec::new();
-    for object in resolve(&[root], root)?.iter().filter(|object| object.allows(Type::Object)) {
+    let (mut choices, mut bytes) = (Vec::new(), 0);
+    for object in resolve(&[root], root, budget)?.iter().filter(|object| object.allows(Type::Object)) {
         check_keywords(object)?;
+        let property = |key: &str| object.property(key, budget).ok_or_else(unresolved);
         let mut sequence = vec![r#""""#.to_owned()];
         for (key, is_required) in keys(object) {
             if key.contains(['>', '\n']) {
                 return Err(format!("this model cannot write the parameter name {}: rename it", json!(key)));
             }
             let tag = json!(format!("{PARAMETER}{key}>\n"));
-            match value(rule, &object.property(key), root, grammar)? {
+            match value(rule, &property(key)?, root, budget, grammar)? {
                 Some(value) => {
                     sequence.push(format!("({tag} {value}){}", if is_required { "" } else { "?" }));
                 }
@@ -68,11 +74,12 @@ pub(super) fn rules(rule: &str, root: &Value, grammar: &mut Grammar) -> Result<S
         }
         // Only a tool that declares no properties gets keys of the model's choice, which could otherwise repeat one.
         if sequence.len() == 1 && object.keyword("properties").next().is_none() {
-            let value = value(rule, &object.property(""), root, grammar)?;
+            let value = value(rule, &property("")?, root, budget, grammar)?;
             sequence.extend(value.map(|value| format!(r"(/{PARAMETER}[^>\n]+>\n/ {value})*")));
         }
         choices.push(sequence.join(" "));
-        check_size(grammar.text.len() + choices.iter().map(String::len).sum::<usize>())?;
+        bytes += choices.last().map_or(0, String::len);
+        check_size(grammar.text.len() + bytes)?;
     }
     if choices.is_empty() {
         return Err("its parameters must have the type object".to_owned());
@@ -82,11 +89,9 @@ pub(super) fn rules(rule: &str, root: &Value, grammar: &mut Grammar) -> Result<S
 
 /// The keys of an object in the order of its schema, and whether each is required.
 fn keys<'a>(object: &Alternative<'a>) -> Vec<(&'a str, bool)> {
-    let required =
-        || object.keyword("required").filter_map(Value::as_array).flatten().filter_map(Value::as_str);
     let declared = object.keyword("properties").filter_map(Value::as_object).flat_map(serde_json::Map::keys);
-    let (is_required, mut seen): (HashSet<_>, HashSet<_>) = (required().collect(), HashSet::new());
-    let keys = declared.map(String::as_str).chain(required()).filter(|key| seen.insert(*key));
+    let (is_required, mut seen): (HashSet<_>, HashSet<_>) = (object.required().collect(), HashSet::new());
+    let keys = declared.map(String::as_str).chain(object.required()).filter(|key| seen.insert(*key));
     keys.map(|key| (key, is_required.contains(key))).collect()
 }
 
@@ -95,9 +100,10 @@ fn value(
     rule: &str,
     schemas: &[&Value],
     root: &Value,
+    budget: &Budget,
     grammar: &mut Grammar,
 ) -> Result<Option<String>, String> {
-    let allowed = resolve(schemas, root)?;
+    let allowed = resolve(schemas, root, budget)?;
     // The length of the grammar so far makes the name unique.
     let name = format!("{rule}-{}", grammar.text.len());
     let end = json!(format!("\n{PARAMETER_END}\n"));
@@ -238,12 +244,17 @@ impl References {
     }
 }
 
-fn resolve<'a>(schemas: &[&'a Value], root: &'a Value) -> Result<Vec<Alternative<'a>>, String> {
-    alternatives(schemas, root).ok_or_else(unresolved)
+fn resolve<'a>(
+    schemas: &[&'a Value],
+    root: &'a Value,
+    budget: &Budget,
+) -> Result<Vec<Alternative<'a>>, String> {
+    alternatives(schemas, root, budget).ok_or_else(unresolved)
 }
 
 fn unresolved() -> String {
-    "its schema has a $ref that points to no part of it, or too many combinations of $ref, allOf, anyOf and oneOf".to_owned()
+    "its schema has a $ref that points to no part of it, or the tools have too many combinations of $ref, allOf, \
+     anyOf, oneOf and enum: send fewer or simpler ones".to_owned()
 }
 
 fn check_keywords(schema: &Alternative<'_>) -> Result<(), String> {

@@ -118,3 +118,21 @@ fn a_strict_tool_is_held_to_its_schema_while_text_stays_free() {
         assert_eq!(answers, Ok(vec![true, true, false]), "{call}");
     }
 }
+
+#[test]
+fn all_tools_of_an_xml_grammar_share_one_budget() {
+    let of_copies = |count: usize, parameters: Value| {
+        let tools = json!([{"function": {"name": "f", "parameters": parameters}}]);
+        let tool = offered(&to_raw_value(&tools).unwrap()).remove(0);
+        let tools = vec![&tool; count];
+        let calls =
+            Calls { syntax: ToolSyntax::Xml, marks: &[], tools: &tools, is_one: false, is_optional: false };
+        grammar(&ResponseFormat::Text, Some(calls))
+    };
+    let properties = |schema: Value| (0..6).map(|at| (at.to_string(), schema.clone())).collect::<Value>();
+    assert!(of_copies(300, json!({"properties": properties(json!({"type": "string"}))})).is_ok());
+    let never = properties(json!({"anyOf": vec![false; 100]}));
+    let multiplied = json!({"anyOf": vec![json!({}); 100], "properties": never});
+    assert!(of_copies(1, multiplied.clone()).is_ok());
+    assert!(of_copies(2, multiplied).unwrap_err().contains("too many combinations"));
+}
