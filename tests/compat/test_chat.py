@@ -97,6 +97,33 @@ def test_reasoning_is_separate_unless_asked_otherwise(client, chat):
     assert chat("plain", reasoning_effort="high").message.content == "It is sound."
 
 
+@pytest.mark.parametrize("hide", [{"reasoning_format": "hidden"}, {"reasoning": {"exclude": True}}, {"include_reasoning": False}])
+def test_reasoning_can_be_hidden(scripted, chat, hide):
+    assert chat("thinker", extra_body=hide).message.to_dict() == {"role": "assistant", "content": "Four.", "refusal": None}
+    stream = scripted.post("/v1/chat/completions", {"model": "thinker", "messages": QUESTION, "stream": True} | hide).body
+    assert b"Four." in stream and b"Let me see" not in stream
+
+
+def test_logprobs_leave_out_separate_reasoning(chat, client):
+    tokens = [token.token for token in chat("thinker", logprobs=True).logprobs.content]
+    assert tokens[0] == "\n\nFour."
+    chunks = client.chat.completions.create(model="thinker", messages=QUESTION, logprobs=True, stream=True)
+    assert [token.token for chunk in chunks if (told := chunk.choices[0].logprobs) for token in told.content] == tokens
+    assert chat("thinker", logprobs=True, extra_body={"reasoning_format": "none"}).logprobs.content[0].token == "<think>"
+
+
+@pytest.mark.parametrize(
+    "budget",
+    [{"thinking": {"type": "enabled", "budget_tokens": 9}}, {"reasoning": {"max_tokens": 9}}, {"thinking_budget_tokens": 9}],
+)
+def test_a_budget_is_rejected_only_if_the_model_would_reason(chat, budget):
+    assert chat("plain", extra_body=budget).message.content == "It is sound."
+    for off in [{"reasoning_effort": "off"}, {"chat_template_kwargs": {"enable_thinking": False}}]:
+        assert chat("thinker", extra_body=budget | off).message.content.endswith("Four.")
+    with pytest.raises(openai.BadRequestError, match="is not supported: limit the whole response"):
+        chat("thinker", extra_body=budget)
+
+
 def test_json_rpc_keeps_reasoning_in_the_text_unless_asked(scripted):
     def generate(**params):
         call = {"jsonrpc": "2.0", "id": 1, "method": "generate_text", "params": {"model": "thinker", **params}}
@@ -134,6 +161,7 @@ def test_the_constraints_of_other_servers_are_honoured_or_rejected(chat):
         ({"json_schema": {"const": 7}}, "7"),
         ({"structured_outputs": {"choice": ["YES", 'N"O\x7f']}}, 'N"O\x7f'),
         ({"n_predict": 1}, "It is"),
+        ({"n_predict": -1, "max_tokens": 1}, "It is"),
     ]:
         # All tokens outside the script are equally likely, so the lowest wins.
         assert chat("plain", temperature=0, extra_body=fields).message.content == content
@@ -145,6 +173,7 @@ def test_the_constraints_of_other_servers_are_honoured_or_rejected(chat):
 def test_what_front_ends_send_is_accepted(scripted):
     request = {"model": "plain:latest", "messages": [{"role": "user", "content": "Cut \ud83d"}], "max_tokens": 1e5}
     request |= {"stop": "", "seed": -1, "top_k": 40.0, "typical_p": 1.0, "grammar": "", "logit_bias": [], "store": True}
+    request |= {"tfs_z": 0, "verbosity": "low"}
     assert scripted.call("/v1/chat/completions", request)["choices"][0]["message"]["content"] == "It is sound."
 
 

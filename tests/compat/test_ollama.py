@@ -173,6 +173,24 @@ def test_a_last_message_of_the_assistant_is_continued(local):
     assert local.chat("short", messages=[*QUESTION, {"role": "assistant", "content": "Y"}]).message.content == "es"
 
 
+def test_a_new_message_begins_where_a_prefill_makes_no_sense(scripted, local):
+    said = {"role": "assistant", "content": "Y"}
+    assert local.chat("short", messages=[*QUESTION, said, said]).message.content == "Yes"
+    body = {"model": "short", "messages": [*QUESTION, said], "max_tokens": 1, "add_generation_prompt": True}
+    constrained = local.chat("short", messages=body["messages"], format="json", options={"num_predict": 1})
+    assert constrained.prompt_eval_count == scripted.call("/v1/chat/completions", body)["usage"]["prompt_tokens"]
+
+
+@pytest.mark.parametrize("options", [[], {"tfs_z": 0, "typical_p": 0}])
+def test_the_empty_values_of_typed_clients_are_accepted(scripted, options):
+    body = {"model": "thinker", "messages": QUESTION, "options": options, "think": "false", "stream": False}
+    assert scripted.call("/api/chat", body)["message"] == {"role": "assistant", "content": "Yes"}
+
+
+def test_logprobs_leave_out_thinking(local):
+    assert local.chat("thinker", messages=QUESTION, logprobs=True).logprobs[0].token == "Yes"
+
+
 def test_the_context_length_is_listed(scripted, local):
     assert {model.model: model.context_length for model in local.ps().models}["short:latest"] == 256
     shown = scripted.fetch("/v1/models/short:latest").json()

@@ -88,6 +88,14 @@ def test_a_response_has_text_usage_and_the_options_of_its_request(client):
     assert (response.usage.input_tokens, response.usage.output_tokens) == (chat.prompt_tokens, chat.completion_tokens)
 
 
+def test_earlier_output_at_the_end_of_the_input_is_no_prefill(client):
+    said = [{"role": "user", "content": "Why?"}, {"role": "assistant", "content": "Bearings"}]
+    begun = create(client, "talk", input=said, text={"verbosity": "low"}).usage.input_tokens
+    chat = client.chat.completions.create(model="talk", messages=said, extra_body={"add_generation_prompt": True})
+    continued = create(client, "talk", input=said, extra_body={"continue_final_message": True}).usage.input_tokens
+    assert continued < begun == chat.usage.prompt_tokens
+
+
 def test_the_length_limit_makes_a_response_incomplete(client):
     response = create(client, "talk", max_output_tokens=2)
     assert (response.output_text, response.incomplete_details.reason) == ("Bearings wear", "max_output_tokens")

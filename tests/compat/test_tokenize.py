@@ -2,8 +2,15 @@
 
 import httpx
 import pytest
+from harness.scripted import CHATML
 
-SCRIPTED = {"bytes": {}}
+TEMPLATE = (
+    "{% if tools %}Call in <tool_call></tool_call>: {{ tools | tojson }}\n{% endif %}"
+    + CHATML
+    + "{% if add_generation_prompt and enable_thinking is false %}<think></think>{% endif %}"
+)
+SCRIPTED = {"bytes": {"template": TEMPLATE}}
+FUNCTION = {"name": "look", "parameters": {"type": "object"}}
 MESSAGES = [{"role": "user", "content": "Größe?"}]
 
 
@@ -22,10 +29,21 @@ def test_a_text_becomes_tokens_and_back(post):
     assert [token["piece"] for token in pieces] == ["a", [0xC3], [0xB6], "<|im_end|>"]
 
 
-def test_a_conversation_has_the_tokens_that_a_chat_counts(post):
-    counted = post("/tokenize", model="bytes", messages=MESSAGES).json()
-    usage = post("/v1/chat/completions", model="bytes", messages=MESSAGES).json()["usage"]
-    assert counted["count"] == len(counted["tokens"]) == usage["prompt_tokens"]
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"tools": [{"type": "function", "function": FUNCTION}], "tool_choice": "none"},
+        {"functions": [FUNCTION]},
+        {"think": False},
+        {"messages": [*MESSAGES, {"role": "assistant", "content": "Groß"}], "response_format": {"type": "json_object"}},
+    ],
+)
+def test_a_conversation_has_the_tokens_that_a_chat_counts(post, options):
+    body = {"model": "bytes", "messages": MESSAGES, "max_tokens": 1} | options
+    counted = post("/tokenize", **body, with_pieces=True).json()
+    assert counted["count"] == len(counted["tokens"]) == post("/v1/chat/completions", **body).json()["usage"]["prompt_tokens"]
+    assert "piece" in counted["tokens"][0]
 
 
 def test_a_text_beyond_the_context_is_counted_up_to_a_limit(post):
@@ -39,6 +57,8 @@ def test_a_text_beyond_the_context_is_counted_up_to_a_limit(post):
     [
         ({}, "exactly one of"),
         ({"content": "a", "prompt": "a"}, "exactly one of"),
+        ({"content": "a", "messages": MESSAGES}, "exactly one of"),
+        ({"messages": MESSAGES, "chat_template": "x"}, "chat_template is not supported"),
         ({"content": "a", "parse_special": False}, "parse_special"),
         ({"tokens": [1 << 20]}, "there is no token"),
     ],

@@ -1,21 +1,40 @@
-//! `POST /tokenize` and `/detokenize`, for the clients of llama.cpp and vLLM. A node with the model reads the body.
+//! `POST /tokenize` and `/detokenize`, for the clients of llama.cpp and vLLM. A node with the model answers.
 
 use std::borrow::Cow;
 
+use bytes::Bytes;
 use http::StatusCode;
 use lineside_gateway_core::{
+    bounded::Object,
     encoding,
     errors::{Rejection, invalid},
+    inference::{FIELDS_MAX, GenerationRequest, LanguageModel},
     lenient::repair_surrogates,
     request_context::RequestContext,
     response::HttpResponse,
 };
-use serde::Deserialize;
+use lineside_wire::Fault;
+use serde::{Deserialize, de::IgnoredAny};
+
+use crate::openai::CompletionRequest;
+
+/// The members that a node reads beside a chat's. It rejects the last three there.
+const MEMBERS: [&str; 8] = [
+    "with_pieces",
+    "add_special",
+    "add_special_tokens",
+    "parse_special",
+    "return_token_strs",
+    "content",
+    "prompt",
+    "tokens",
+];
 
 #[derive(Deserialize)]
 struct Request<'a> {
     #[serde(default, borrow)]
     model: Option<Cow<'a, str>>,
+    messages: Option<IgnoredAny>,
 }
 
 /// Turns a text or a conversation into tokens, or tokens into a text.
@@ -23,9 +42,22 @@ pub async fn answer(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Reject
     let (body, _room) = ctx.json().await?;
     let body = repair_surrogates(body);
     let wrong = |error| encoding::or_encoding(&body, invalid(format!("invalid request body: {error}")));
-    let Request { model } = serde_json::from_slice(&body).map_err(wrong)?;
+    let Request { model, messages } = serde_json::from_slice(&body).map_err(wrong)?;
     let inference = ctx.inference()?;
     let model = inference.language_model(model.as_deref(), None)?;
-    let (json, room) = inference.tokenize(&model, body.clone()).await?;
+    let request = if messages.is_some() { chat(&model, &body)? } else { body.clone() };
+    let (json, room) = inference.tokenize(&model, request).await?;
     Ok(HttpResponse::text(StatusCode::OK, "application/json", json).holding(room))
+}
+
+/// Returns the document that `/v1/chat/completions` sends for this body, so that both count the same prompt.
+fn chat(model: &LanguageModel, body: &[u8]) -> Result<Bytes, Fault> {
+    let wrong = |error| invalid(format!("invalid request body: {error}"));
+    let chat = CompletionRequest::chat(body)?;
+    let prompt = chat.prompts().pop().expect("a chat is one prompt");
+    let document = GenerationRequest::new(model, &chat.options, &prompt)?.into_document();
+    let Object::<FIELDS_MAX>(mut members) = serde_json::from_slice(&document).map_err(wrong)?;
+    let Object::<FIELDS_MAX>(given) = serde_json::from_slice(body).map_err(wrong)?;
+    members.extend(given.into_iter().filter(|(name, _)| MEMBERS.contains(&name.as_str())));
+    Ok(serde_json::to_vec(&members).expect("it was JSON").into())
 }

@@ -14,6 +14,7 @@ mod fields;
 mod generation;
 mod options;
 mod outdated;
+mod reasoning;
 mod routed;
 mod routed_text;
 mod shared_fields;
@@ -40,6 +41,7 @@ use crate::{
     routing::escalation::Escalation,
     shared::{GRACE, Permit, Shared, has_run, shorter, spread},
 };
+pub use aliases::effort_of_word;
 pub(crate) use conversation::Conversations;
 pub use fields::{FIELDS_MAX, Field, Treatment, check as check_fields};
 pub(crate) use generation::start_on_cluster;
@@ -47,6 +49,7 @@ pub use generation::{
     FinishedGeneration, Generation, GenerationRequest, Generations, LanguageModel, split_tag,
 };
 pub use options::{GenerationOptions, Prompt, Stops};
+pub use reasoning::first_token_of;
 pub use shared_fields::{MESSAGES_FIELDS, PROMPT_FIELDS, SHARED_FIELDS};
 pub use task::{TaskBody, TaskInput, TaskModel, TaskResponse, TaskRoute};
 

@@ -105,6 +105,6 @@ pub const OPTION_FIELDS: &[Field] = &[
     Field::ignored("use_mmap", ENGINE),
     Field::ignored("use_mlock", ENGINE),
     Field::rejected("mirostat", &["0"], OTHER_SAMPLER),
-    Field::rejected("typical_p", &["1"], OTHER_SAMPLER),
-    Field::rejected("tfs_z", &["1"], OTHER_SAMPLER),
+    Field::rejected("typical_p", &["1", "0"], OTHER_SAMPLER),
+    Field::rejected("tfs_z", &["1", "0"], OTHER_SAMPLER),
 ];

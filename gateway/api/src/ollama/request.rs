@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use lineside_gateway_core::{
     bounded::List,
     errors::invalid,
-    inference::{GenerationOptions, Prompt, Stops, check_fields},
+    inference::{GenerationOptions, Prompt, Stops, check_fields, effort_of_word},
     lenient,
 };
 use lineside_wire::{Fault, TextModel};
@@ -52,12 +52,12 @@ enum Input<'a> {
         messages: &'a RawValue,
         tools: Option<&'a RawValue>,
         truncates: bool,
-        is_prefilled: bool,
     },
     /// A prompt, and the same as messages unless it is `raw`.
     Generate {
         prompt: Box<RawValue>,
         messages: Option<Box<RawValue>>,
+        has_system: bool,
     },
 }
 
@@ -97,7 +97,9 @@ struct Options {
 
 impl<'a> Request<'a> {
     pub(super) fn read(body: &'a [u8], form: Form) -> Result<Self, Fault> {
-        let common: Common<'_> = read(body)?;
+        let mut common: Common<'_> = read(body)?;
+        // PHP writes an empty map as an empty list.
+        common.options.take_if(|options| serde_json::from_str::<[u8; 0]>(options.get()).is_ok());
         if let Some(options) = common.options {
             check_fields(&[OPTION_FIELDS], options.get().as_bytes())?;
         }
@@ -124,10 +126,12 @@ impl<'a> Request<'a> {
         let Common { options, format, logprobs, top_logprobs, .. } = self.common;
         let json = options.map_or("{}", RawValue::get).as_bytes();
         let options: Options = read(json)?;
-        let (truncates, is_prefilled) = match self.input {
-            Some(Input::Chat { truncates, is_prefilled, .. }) => (truncates, is_prefilled),
-            Some(Input::Generate { .. }) | None => (false, false),
-        };
+        if matches!(self.input, Some(Input::Generate { has_system: true, .. })) && !model.chats {
+            let name = &self.common.model;
+            return Err(invalid(format!(
+                "system needs a chat template, and {name} has none: put it into `prompt`"
+            )));
+        }
         let is_current = model.revision > 0;
         let mut reasoning_effort = self.reasoning_effort(model, has_route)?;
         // Older nodes know only the template's variable.
@@ -145,10 +149,9 @@ impl<'a> Request<'a> {
             logprobs: (logprobs == Some(true)).then(|| top_logprobs.unwrap_or(0)),
             chat_template_kwargs: disables_thinking.map(|_| raw_json(&json!({"enable_thinking": false}))),
             reasoning_effort,
-            continue_final_message: (is_prefilled && is_current).then_some(true),
             separates_reasoning: matches!(self.prompt(model), Some(Prompt::Chat { .. })),
             may_drop_tools: true,
-            may_drop_messages: truncates,
+            may_drop_messages: matches!(self.input, Some(Input::Chat { truncates: true, .. })),
             ..GenerationOptions::default()
         })
     }
@@ -161,6 +164,7 @@ impl<'a> Request<'a> {
             Some("false") => "none".to_owned(),
             Some("true") => "default".to_owned(),
             Some(level) => serde_json::from_str(level)
+                .map(effort_of_word)
                 .map_err(|_| invalid("think must be true, false, or a level such as \"low\" or \"high\""))?,
         };
         if effort == "none" {
@@ -192,24 +196,7 @@ fn chat_input(body: &[u8]) -> Result<Option<Input<'_>>, Fault> {
         check_fields(&[MESSAGE_FIELDS], message.get().as_bytes())?;
     }
     let truncates = truncate != Some(false);
-    Ok(list.0.last().map(|last| Input::Chat { messages, tools, truncates, is_prefilled: is_prefill(last) }))
-}
-
-/// Whether the last message is the beginning of the response, which llama.cpp and Ollama's usual templates continue.
-fn is_prefill(message: &RawValue) -> bool {
-    #[derive(Deserialize)]
-    struct Message<'a> {
-        #[serde(borrow)]
-        role: Cow<'a, str>,
-        #[serde(borrow)]
-        content: &'a RawValue,
-        tool_calls: Option<Vec<serde::de::IgnoredAny>>,
-    }
-    serde_json::from_str::<Message<'_>>(message.get()).is_ok_and(|message| {
-        message.role == "assistant"
-            && !matches!(message.content.get(), "\"\"" | "null")
-            && message.tool_calls.is_none_or(|calls| calls.is_empty())
-    })
+    Ok((!list.0.is_empty()).then_some(Input::Chat { messages, tools, truncates }))
 }
 
 fn generate_input(body: &[u8]) -> Result<Option<Input<'_>>, Fault> {
@@ -217,14 +204,15 @@ fn generate_input(body: &[u8]) -> Result<Option<Input<'_>>, Fault> {
     let GenerateFields { prompt, system, raw } = read(body)?;
     let Some(prompt) = prompt.filter(|prompt| !prompt.is_empty()) else { return Ok(None) };
     let system = system.filter(|system| !system.is_empty());
-    if raw == Some(true) && system.is_some() {
+    let has_system = system.is_some();
+    if raw == Some(true) && has_system {
         return Err(invalid("system needs the chat template: leave out `system` or `raw`"));
     }
     let messages = (raw != Some(true)).then(|| {
         let system = system.map(|text| json!({"role": "system", "content": text}));
         raw_json(&system.into_iter().chain([json!({"role": "user", "content": prompt})]).collect())
     });
-    Ok(Some(Input::Generate { prompt: raw_json(&json!(prompt)), messages }))
+    Ok(Some(Input::Generate { prompt: raw_json(&json!(prompt)), messages, has_system }))
 }
 
 /// Translates `format` into OpenAI's `response_format`.
@@ -256,6 +244,14 @@ mod tests {
     }
 
     #[test]
+    fn system_needs_a_chat_template() {
+        let request =
+            Request::read(br#"{"model": "base", "prompt": "?", "system": "!"}"#, Form::Prompt).unwrap();
+        let fault = request.options(&TextModel::default(), false).unwrap_err();
+        assert!(fault.message.starts_with("system needs a chat template"), "{fault}");
+    }
+
+    #[test]
     fn think_becomes_a_reasoning_effort() {
         for (think, reasons, has_route, effort) in [
             ("", true, false, Some("default")),
@@ -265,6 +261,8 @@ mod tests {
             (r#", "think": "low""#, true, false, Some("low")),
             (r#", "think": false"#, true, false, Some("none")),
             (r#", "think": false"#, false, true, Some("none")),
+            (r#", "think": "off""#, false, false, Some("none")),
+            (r#", "think": "true""#, true, false, Some("default")),
         ] {
             assert_eq!(
                 options(think, reasons, has_route).unwrap().reasoning_effort.as_deref(),

@@ -5,10 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::{
-    Field, GenerationOptions,
-    document::format_kind,
-    fields::check,
-    shared_fields::{BUDGET_FIELDS, STRUCTURED_FIELDS},
+    Field, GenerationOptions, document::format_kind, fields::check, shared_fields::STRUCTURED_FIELDS,
 };
 use crate::{
     errors::{excerpt, invalid},
@@ -43,6 +40,13 @@ pub(super) struct Aliases<'a> {
     #[serde(borrow)]
     enable_thinking: Option<&'a RawValue>,
     reasoning_format: Option<String>,
+    include_reasoning: Option<bool>,
+    #[serde(borrow)]
+    thinking_budget_tokens: Option<&'a RawValue>,
+    #[serde(borrow)]
+    thinking_token_budget: Option<&'a RawValue>,
+    #[serde(borrow)]
+    reasoning_budget_tokens: Option<&'a RawValue>,
 }
 
 #[derive(Default, Deserialize)]
@@ -56,12 +60,17 @@ struct StructuredOutputs<'a> {
 }
 
 /// The object form of `reasoning` and `thinking`.
-#[derive(Deserialize)]
-struct Reasoning {
+#[derive(Default, Deserialize)]
+struct Reasoning<'a> {
     effort: Option<String>,
     enabled: Option<bool>,
     #[serde(rename = "type")]
     kind: Option<String>,
+    exclude: Option<bool>,
+    #[serde(borrow)]
+    max_tokens: Option<&'a RawValue>,
+    #[serde(borrow)]
+    budget_tokens: Option<&'a RawValue>,
 }
 
 /// A `response_format` as nodes read it.
@@ -83,7 +92,9 @@ impl Aliases<'_> {
     /// # Errors
     /// One of them is invalid, or conflicts with another option.
     pub(super) fn apply(&self, options: &mut GenerationOptions) -> Result<(), Fault> {
-        options.max_completion_tokens = self.n_predict.or(options.max_completion_tokens);
+        // Front ends send llama.cpp's "no limit" beside the user's `max_tokens`.
+        options.max_completion_tokens =
+            self.n_predict.filter(|max| *max >= 0).or(options.max_completion_tokens);
         options.max_tokens = options.max_tokens.or(self.max_new_tokens);
         for (name, format) in self.formats()? {
             if options.response_format.as_deref().is_some_and(|format| format_kind(format) != "text") {
@@ -91,6 +102,17 @@ impl Aliases<'_> {
             }
             options.response_format = Some(format);
         }
+        self.apply_reasoning(options)
+    }
+
+    fn apply_reasoning(&self, options: &mut GenerationOptions) -> Result<(), Fault> {
+        options.hides_reasoning =
+            self.include_reasoning == Some(false) || self.reasoning_format.as_deref() == Some("hidden");
+        let mut budgets = vec![
+            ("thinking_budget_tokens", self.thinking_budget_tokens),
+            ("thinking_token_budget", self.thinking_token_budget),
+            ("reasoning_budget_tokens", self.reasoning_budget_tokens),
+        ];
         let switches = [
             ("reasoning", self.reasoning),
             ("think", self.think),
@@ -98,9 +120,18 @@ impl Aliases<'_> {
             ("enable_thinking", self.enable_thinking),
         ];
         for (name, json) in switches {
-            let effort = json.map(|json| effort(name, json)).transpose()?.flatten();
-            options.reasoning_effort = options.reasoning_effort.take().or(effort);
+            let Some(json) = json else { continue };
+            let switch = Reasoning::read(name, json)?;
+            options.hides_reasoning |= switch.exclude == Some(true);
+            budgets.push(("max_tokens for reasoning", switch.max_tokens));
+            budgets.push(("budget_tokens", switch.budget_tokens));
+            options.reasoning_effort = options.reasoning_effort.take().or_else(|| switch.into_effort());
         }
+        options.reasoning_effort = options.reasoning_effort.take().map(effort_of_word);
+        // A negative budget is no limit.
+        let limits = |budget: &RawValue| !budget.get().starts_with('-');
+        options.reasoning_budget =
+            budgets.into_iter().find_map(|(name, budget)| budget.is_some_and(limits).then_some(name));
         Ok(())
     }
 
@@ -144,23 +175,42 @@ impl Aliases<'_> {
     }
 }
 
-/// Returns the `reasoning_effort` that a flag, a level or an object stands for.
-fn effort(name: &str, json: &RawValue) -> Result<Option<String>, Fault> {
-    let of_flag = |is_on: bool| if is_on { "default" } else { "none" }.to_owned();
-    if let Ok(is_on) = serde_json::from_str(json.get()) {
-        return Ok(Some(of_flag(is_on)));
+impl<'a> Reasoning<'a> {
+    /// Reads a flag, a level or an object.
+    fn read(name: &str, json: &'a RawValue) -> Result<Self, Fault> {
+        if let Ok(enabled) = serde_json::from_str(json.get()) {
+            return Ok(Self { enabled, ..Self::default() });
+        }
+        if let Ok(effort) = serde_json::from_str(json.get()) {
+            return Ok(Self { effort, ..Self::default() });
+        }
+        if !json.get().starts_with('{') {
+            return Err(invalid(format!(
+                "{name} must be true, false, a level such as \"high\", or an object"
+            )));
+        }
+        object(name, &[], json)
     }
-    if let Ok(level) = serde_json::from_str(json.get()) {
-        return Ok(Some(level));
+
+    fn into_effort(self) -> Option<String> {
+        match self.enabled.or_else(|| self.kind.map(|kind| effort_of_word(kind) != "none")) {
+            Some(false) => Some("none".to_owned()),
+            Some(true) => self.effort.or_else(|| Some("default".to_owned())),
+            None => self.effort,
+        }
     }
-    if !json.get().starts_with('{') {
-        return Err(invalid(format!("{name} must be true, false, a level such as \"high\", or an object")));
+}
+
+/// Returns the `reasoning_effort` for a level, or for a flag that a front end has written as a string.
+pub fn effort_of_word(word: String) -> String {
+    let is_among = |words: &[&str]| words.iter().any(|known| known.eq_ignore_ascii_case(&word));
+    if is_among(&["none", "false", "off", "disabled"]) {
+        "none".to_owned()
+    } else if is_among(&["true", "on", "enabled"]) {
+        "default".to_owned()
+    } else {
+        word
     }
-    let Reasoning { effort, enabled, kind } = object(name, BUDGET_FIELDS, json)?;
-    Ok(match enabled.or_else(|| kind.map(|kind| kind != "disabled")) {
-        Some(false) => Some(of_flag(false)),
-        is_on => effort.or_else(|| is_on.map(of_flag)),
-    })
 }
 
 /// Reads the object in the field `name`, whose members `table` checks.
@@ -203,6 +253,10 @@ mod tests {
             (r#"{"think": "low"}"#, Some("low")),
             (r#"{"think": true, "reasoning_effort": "high"}"#, Some("high")),
             (r#"{"enable_thinking": false}"#, Some("none")),
+            (r#"{"enable_thinking": "False"}"#, Some("none")),
+            (r#"{"reasoning_effort": "off"}"#, Some("none")),
+            (r#"{"thinking": "disabled"}"#, Some("none")),
+            (r#"{"reasoning": "on"}"#, Some("default")),
             (r#"{"thinking": {"type": "disabled"}}"#, Some("none")),
             (r#"{"reasoning": {"effort": "low", "enabled": true}}"#, Some("low")),
             (r#"{"reasoning": {"summary": "auto"}}"#, None),
@@ -217,7 +271,6 @@ mod tests {
     fn what_has_no_equivalent_is_rejected_by_name() {
         for (json, start) in [
             (r#"{"structured_outputs": {"regex": "a+"}}"#, "in structured_outputs, regex is not supported"),
-            (r#"{"reasoning": {"max_tokens": 9}}"#, "in reasoning, max_tokens is not supported"),
             (r#"{"json_schema": {}, "response_format": {"type": "json_object"}}"#, "json_schema conflicts"),
             (r#"{"guided_json": "{"}"#, "guided_json is not JSON"),
             (r#"{"think": 1}"#, "think must be"),

@@ -67,7 +67,7 @@ impl<'a> Document<'a> {
     /// `may_reason` says whether the model reasons, or has a route to one that might.
     ///
     /// # Errors
-    /// A penalty or `logit_bias` is invalid.
+    /// A penalty or `logit_bias` is invalid, or a budget would have to limit the reasoning.
     pub(super) fn new(
         prompt: &Prompt<'a>,
         options: &'a GenerationOptions,
@@ -84,6 +84,14 @@ impl<'a> Document<'a> {
         Ok(match *prompt {
             Prompt::Text { prompt } => Self { prompt: Some(prompt), ..document },
             Prompt::Chat { messages, tools } => {
+                if let Some(name) =
+                    options.reasoning_budget.filter(|_| may_reason && !is_reasoning_off(options))
+                {
+                    return Err(invalid(format!(
+                        "{name} is not supported: limit the whole response with max_tokens, or set \
+                         reasoning_effort to none"
+                    )));
+                }
                 let tools = tools.filter(|tools| !is_empty(tools));
                 Self { messages: Some(messages), tools, ..document }.with_chat_options(options, may_reason)
             }
@@ -120,6 +128,10 @@ impl<'a> Document<'a> {
 
     pub(super) fn json(&self) -> Bytes {
         serde_json::to_vec(self).expect("it was JSON").into()
+    }
+
+    pub(super) const fn separates_reasoning(&self) -> bool {
+        self.reasoning_format.is_some()
     }
 
     /// Whether the model may call tools.
@@ -168,6 +180,19 @@ pub(super) fn format_kind(format: &RawValue) -> String {
         kind: String,
     }
     serde_json::from_str::<Format>(format.get()).map(|format| format.kind).unwrap_or_default()
+}
+
+/// The template's variable takes precedence over the effort, as on a node.
+fn is_reasoning_off(options: &GenerationOptions) -> bool {
+    #[derive(Deserialize)]
+    struct Variables {
+        enable_thinking: bool,
+    }
+    let variables = options.chat_template_kwargs.as_deref();
+    match variables.and_then(|json| serde_json::from_str(json.get()).ok()) {
+        Some(Variables { enable_thinking }) => !enable_thinking,
+        None => options.reasoning_effort.as_deref() == Some("none"),
+    }
 }
 
 fn ends_with_assistant(messages: &RawValue) -> bool {

@@ -24,6 +24,7 @@ use super::{
     options::{GenerationOptions, Prompt},
     outdated::outdated_nodes,
     permit,
+    reasoning::ReasoningFilter,
     routed_text::RoutedText,
 };
 use crate::{
@@ -56,6 +57,7 @@ pub struct GenerationRequest {
     /// Texts that a node writes at once.
     rows: u32,
     is_local_only: bool,
+    filter: ReasoningFilter,
 }
 
 /// Splits `NAME:2` into a model's name and its version. `NAME:latest` names none.
@@ -112,13 +114,21 @@ impl GenerationRequest {
         prompt: &Prompt<'_>,
     ) -> Result<Self, Fault> {
         let version = model.is_version_named.then_some(model.version);
-        let document = Document::new(prompt, options, model.capabilities.reasons || model.has_route)?;
+        let may_reason = model.capabilities.reasons || model.has_route;
+        let document = Document::new(prompt, options, may_reason)?;
+        let is_separate = may_reason && document.separates_reasoning();
+        let filter = ReasoningFilter::new(is_separate, options.hides_reasoning);
         let params = options.params(model.name.clone(), version)?;
         let params = GenerateParams { tool_calls: document.has_tools(), ..params };
         let conversation = prompt.messages().and_then(|messages| Conversation::of(&model.name, messages));
         let has_schema = document.has_schema();
         let (rows, is_local_only) = (model.capabilities.rows, options.local_only == Some(true));
-        Ok(Self { params, prompt: document.json(), conversation, has_schema, rows, is_local_only })
+        Ok(Self { params, prompt: document.json(), conversation, has_schema, rows, is_local_only, filter })
+    }
+
+    /// Returns the JSON document that a node gets as the prompt.
+    pub fn into_document(self) -> Bytes {
+        self.prompt
     }
 
     /// One that a program has put together, whose prompt is behind its params.
@@ -129,7 +139,15 @@ impl GenerationRequest {
             document.messages.and_then(|messages| Conversation::of(&params.model, messages.get()));
         let has_schema = document.has_schema();
         let rows = find(models, Some(params.model.as_str()), None).map_or(0, |(_, text)| text.rows);
-        Self { params, prompt, conversation, has_schema, rows, is_local_only: false }
+        Self {
+            params,
+            prompt,
+            conversation,
+            has_schema,
+            rows,
+            is_local_only: false,
+            filter: ReasoningFilter::default(),
+        }
     }
 
     /// The same once more, as another of several answers.
@@ -142,6 +160,7 @@ impl GenerationRequest {
             has_schema: self.has_schema,
             rows: self.rows,
             is_local_only: self.is_local_only,
+            filter: self.filter.clone(),
         }
     }
 }
@@ -152,6 +171,7 @@ pub struct Generation {
     /// The first item, which was read ahead for `dropped`.
     first: Option<Result<GeneratedItem, Fault>>,
     dropped: Dropped,
+    filter: ReasoningFilter,
     source: Option<Arc<Source>>,
     shared: Arc<Shared>,
     model: ModelName,
@@ -254,7 +274,8 @@ impl Generations {
     pub async fn start(&self, request: GenerationRequest) -> Result<Generation, InferenceError> {
         let shared = &self.gateway.shared;
         let permit = permit(shared, &self.caller, self.has_permit)?;
-        let GenerationRequest { params, prompt, conversation, has_schema, rows, is_local_only } = request;
+        let GenerationRequest { params, prompt, conversation, has_schema, rows, is_local_only, filter } =
+            request;
         let (timeout, context) = (self.timeout, self.context.clone());
         let config = shared.config();
         let patience = timeout.unwrap_or(config.deadline).min(config.deadline_max);
@@ -295,6 +316,7 @@ impl Generations {
             stream,
             dropped: first.iter().flatten().next().map(|item| item.dropped).unwrap_or_default(),
             first,
+            filter,
             source,
             shared: Arc::clone(shared),
             model,
@@ -354,6 +376,9 @@ impl Generation {
     /// # Errors
     /// Why it does not come to its end. Nothing comes after an error.
     pub async fn next(&mut self) -> Result<Option<GeneratedItem>, Fault> {
+        if let Some(item) = self.filter.pop() {
+            return Ok(Some(item));
+        }
         let next = match self.first.take() {
             Some(first) => first.map(Some),
             None => self.stream.next().await,
@@ -366,7 +391,8 @@ impl Generation {
                 if item.end.is_some() {
                     self.ended();
                 }
-                Ok(Some(item))
+                self.filter.push(item);
+                Ok(self.filter.pop())
             }
             Ok(None) => Ok(None),
             Err(fault) => {

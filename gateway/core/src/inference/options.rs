@@ -14,6 +14,7 @@ const STOPS_MAX: usize = 16;
 const ANSWERS_MAX: u32 = 8;
 
 /// The options of a generation. A protocol's table of [`Field`]s decides about the members that are not named here.
+#[expect(clippy::struct_excessive_bools, reason = "independent options of a request")]
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct GenerationOptions {
@@ -59,6 +60,12 @@ pub struct GenerationOptions {
     /// Whether the reasoning of a chat comes apart from its text.
     #[serde(skip)]
     pub separates_reasoning: bool,
+    /// Whether the reasoning is left out of the response.
+    #[serde(skip)]
+    pub hides_reasoning: bool,
+    /// The field that limits the length of reasoning. Nodes cannot, which matters only if the model reasons.
+    #[serde(skip)]
+    pub reasoning_budget: Option<&'static str>,
     /// Whether a model without tools answers without them, unless `tool_choice` requires a call.
     #[serde(skip)]
     pub may_drop_tools: bool,
@@ -98,7 +105,8 @@ impl GenerationOptions {
         let mut options = Self::parse(json).map_err(wrong)?;
         let aliases: Aliases<'_> = serde_json::from_slice(json).map_err(wrong)?;
         aliases.apply(&mut options)?;
-        options.separates_reasoning = aliases.separates_reasoning()?.unwrap_or(separates_reasoning);
+        options.separates_reasoning =
+            aliases.separates_reasoning()?.unwrap_or(separates_reasoning) || options.hides_reasoning;
         Ok(options)
     }
 
@@ -145,7 +153,7 @@ impl GenerationOptions {
         }
         let is_asked = self.asks_logprobs.as_deref().is_some_and(|logprobs| logprobs.get() != "false")
             || self.top_logprobs.is_some_and(|top| top > 0);
-        is_asked.then_some("logprobs are supported only by /v1/chat/completions and /v1/completions")
+        is_asked.then_some("logprobs are not supported by this API: use the routes of OpenAI or Ollama")
     }
 
     /// How many answers are wanted, for whoever gives several.
@@ -220,6 +228,7 @@ mod tests {
         assert!(read.stop.is_empty());
         assert_eq!(params(r#"{"stop": ["", "a"]}"#).unwrap().stop, ["a"]);
         assert_eq!(params(r#"{"max_tokens": 9, "n_predict": 3}"#).unwrap().max_tokens, Some(3));
+        assert_eq!(params(r#"{"max_tokens": 1, "n_predict": -1}"#).unwrap().max_tokens, Some(1));
         assert!(params(r#"{"max_tokens": 1.5}"#).is_err());
     }
 

@@ -12,7 +12,6 @@ const LENGTH: &str = "a response ends at the model's end token, at stop or at ma
 const LOGPROBS: &str = "use logprobs with /v1/chat/completions or /v1/completions";
 const TOKENS: &str = "get tokens from /tokenize";
 const CHOICES: &str = "request n choices, and pick one";
-const BUDGET: &str = "limit the whole response with max_tokens, or set reasoning_effort to none";
 const NEEDS_MESSAGES: &str = "tools need messages in place of a prompt";
 
 const TUNES: &str = "they only tune an option that is rejected";
@@ -50,8 +49,8 @@ pub const SHARED_FIELDS: &[Field] = &[
     // llama.cpp
     Field::rejected("grammar", &[r#""""#], SCHEMA),
     Field::rejected("mirostat", &["0"], SAMPLER),
-    Field::rejected("typical_p", &["1"], SAMPLER),
-    Field::rejected("tfs_z", &["1"], SAMPLER),
+    Field::rejected("typical_p", &["1", "0"], SAMPLER),
+    Field::rejected("tfs_z", &["1", "0"], SAMPLER),
     Field::rejected("top_n_sigma", &["-1", "0"], SAMPLER),
     Field::rejected("xtc_probability", &["0"], SAMPLER),
     Field::rejected("dynatemp_range", &["0"], SAMPLER),
@@ -132,15 +131,12 @@ pub const MESSAGES_FIELDS: &[Field] = &[
     Field::honoured("think"),
     Field::honoured("thinking"),
     Field::honoured("enable_thinking"),
-    Field::rejected("thinking_budget_tokens", &["-1"], BUDGET),
-    Field::rejected("thinking_token_budget", &["-1"], BUDGET),
-    Field::rejected("reasoning_budget_tokens", &["-1"], BUDGET),
+    Field::honoured("include_reasoning"),
     Field::rejected("functions", &["[]"], "use tools"),
     Field::rejected("function_call", &[r#""none""#, r#""auto""#], "use tool_choice"),
     Field::rejected("chat_template", &[r#""""#], "put the template into the model's files"),
     Field::rejected("documents", &["[]"], "pass them in chat_template_kwargs, or in a message"),
     Field::rejected("add_special_tokens", &["false"], "the chat template adds them"),
-    Field::ignored("include_reasoning", "reasoning has a field of its own"),
 ];
 
 /// The further fields of a generation from a plain prompt.
@@ -162,7 +158,3 @@ pub(super) const STRUCTURED_FIELDS: &[Field] = &[
     Field::rejected("disable_any_whitespace", &["false"], OMIT),
     Field::rejected("disable_additional_properties", &["false"], "set additionalProperties in the schema"),
 ];
-
-/// The members of `reasoning` and `thinking` that limit its length.
-pub(super) const BUDGET_FIELDS: &[Field] =
-    &[Field::rejected("max_tokens", &[], BUDGET), Field::rejected("budget_tokens", &[], BUDGET)];

@@ -179,6 +179,8 @@ pub(super) fn encode(
     document.translate_reasoning(target);
     // Alone it changes nothing, and OpenAI rejects it.
     document.repeat_last_n.take_if(|_| params.repetition_penalty.is_none());
+    // A server without template options begins a new message anyway.
+    document.add_generation_prompt.take_if(|adds| *adds && target.rejects_template_kwargs);
     if document.continue_final_message == Some(true) {
         // vLLM rejects it beside the default, which is true.
         document.add_generation_prompt.get_or_insert(false);

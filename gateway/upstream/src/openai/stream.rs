@@ -64,8 +64,8 @@ pub(crate) async fn generate(
             }
             Err(error)
                 if !target.rejects_template_kwargs
-                    && expected.has_effort
-                    && is_rejected_for(&error, "chat_template_kwargs") =>
+                    && ((expected.has_effort && is_rejected_for(&error, "chat_template_kwargs"))
+                        || is_rejected_for(&error, "add_generation_prompt")) =>
             {
                 target.rejects_template_kwargs = true;
             }

@@ -299,6 +299,14 @@ fn reasoning_effort_is_sent_in_both_forms_unless_the_server_rejects_one() {
 }
 
 #[test]
+fn a_new_message_is_asked_for_unless_the_server_rejects_the_option() {
+    let document = json!({"messages": [], "add_generation_prompt": true}).to_string();
+    assert_eq!(body(&params(), &document, OPENAI)["add_generation_prompt"], true);
+    let plain = body(&params(), &document, Target { rejects_template_kwargs: true, ..OPENAI });
+    assert_eq!(plain.get("add_generation_prompt"), None);
+}
+
+#[test]
 fn token_budget_bounds_every_request() {
     let prompt = json!({"prompt": "x".repeat(5000)}).to_string();
     let limited = Target { limits_tokens: true, ..OPENAI };

@@ -19,7 +19,6 @@ pub const CHAT_FIELDS: &[Field] = &[
     Field::rejected("audio", &[], TEXT_ONLY),
     Field::rejected("modalities", &[r#"["text"]"#, "[]"], TEXT_ONLY),
     Field::rejected("moderation", &[], "there is no moderation model, so leave it out"),
-    Field::rejected("verbosity", &[r#""medium""#], "ask for the length in a system message"),
     Field::rejected("web_search_options", &[], "offer a search function in tools, and run it yourself"),
     Field::ignored("metadata", LABELS),
     Field::ignored("safety_identifier", LABELS),
@@ -30,6 +29,7 @@ pub const CHAT_FIELDS: &[Field] = &[
     Field::ignored("prompt_cache_options", SPEED),
     Field::ignored("prompt_cache_retention", SPEED),
     Field::ignored("service_tier", SPEED),
+    Field::ignored("verbosity", "it is a hint for OpenAI's own models, which no chat template is given"),
 ];
 
 /// The fields of `/v1/completions`, before `PROMPT_FIELDS` and `SHARED_FIELDS`.

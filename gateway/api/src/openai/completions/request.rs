@@ -20,7 +20,7 @@ const PROMPTS_MAX: usize = 16;
 /// What is generated, and from what.
 pub struct CompletionRequest<'a> {
     pub(super) form: Form,
-    pub(super) options: GenerationOptions,
+    pub(crate) options: GenerationOptions,
     /// Choices for each prompt.
     pub(super) choices: u32,
     input: Input<'a>,
@@ -88,7 +88,7 @@ impl<'a> CompletionRequest<'a> {
         Ok(Self { form, choices: options.take_answers()?, options, input })
     }
 
-    pub(super) fn prompts(&self) -> Vec<Prompt<'_>> {
+    pub(crate) fn prompts(&self) -> Vec<Prompt<'_>> {
         match &self.input {
             Input::Chat { messages, tools } => vec![Prompt::Chat { messages, tools: tools.as_deref() }],
             Input::Prompts(prompts) => prompts.iter().map(|prompt| Prompt::Text { prompt }).collect(),

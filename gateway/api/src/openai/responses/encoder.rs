@@ -5,7 +5,7 @@
 use std::mem;
 
 use http::StatusCode;
-use lineside_gateway_core::errors::Rejection;
+use lineside_gateway_core::{errors::Rejection, inference::first_token_of};
 use lineside_wire::{FinishReason, GeneratedEnd, GeneratedItem, ToolCall};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -137,12 +137,7 @@ impl Encoder {
 
     fn begin_message(&mut self) {
         let text = mem::take(&mut self.blank);
-        // The tokens before those of this text were reasoning, calls, or the marks around them.
-        let (mut first, mut bytes) = (self.logprobs.len(), 0);
-        while first > 0 && bytes < text.len() {
-            first -= 1;
-            bytes += self.logprobs[first].byte_length();
-        }
+        let first = first_token_of(&text, &self.logprobs, Logprob::byte_length);
         self.logprobs.drain(..first);
         self.write(false, &text);
     }

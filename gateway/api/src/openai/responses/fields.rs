@@ -57,5 +57,5 @@ pub(super) const REASONING_FIELDS: &[Field] = &[
 /// The members of `text`.
 pub(super) const TEXT_FIELDS: &[Field] = &[
     Field::honoured("format"),
-    Field::rejected("verbosity", &["\"medium\""], "ask for a short or long response in instructions"),
+    Field::ignored("verbosity", "it is a hint for OpenAI's own models, which no chat template is given"),
 ];

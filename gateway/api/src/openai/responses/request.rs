@@ -166,6 +166,10 @@ impl Fields<'_> {
             include.into_iter().filter_map(string).any(|name| name == "message.output_text.logprobs");
         let top = options.top_logprobs.take().unwrap_or(0);
         options.logprobs = (has_logprobs || top > 0).then_some(top);
+        // In this API earlier output is complete, and never a prefill.
+        if options.continue_final_message != Some(true) {
+            options.add_generation_prompt.get_or_insert(true);
+        }
         options.may_drop_tools = true;
         options.may_drop_messages = self.truncation == Some(Truncation::Auto);
         Ok(())

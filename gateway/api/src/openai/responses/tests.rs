@@ -93,7 +93,6 @@ fn what_is_not_supported_is_rejected_by_name() {
         ("tools", json!([{"type": "function", "function": {"name": "x"}}]), "tools[0].name is missing"),
         ("tool_choice", json!({"type": "file_search"}), "file_search"),
         ("tool_choice", allowed, "not in tools"),
-        ("text", json!({"verbosity": "low"}), "verbosity"),
         ("text", json!({"format": {"type": "json_schema"}}), "text.format.schema is missing"),
         ("reasoning", json!({"mode": "pro"}), "mode"),
         ("max_output_tokens", json!(0), "max_output_tokens"),
