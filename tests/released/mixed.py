@@ -1,4 +1,4 @@
-"""Generations in a cluster of 75b7c0f and a newer binary, as during a rolling upgrade. `run` starts this from the project's root."""
+"""Generations in a cluster of 75b7c0f and a newer binary, as during a rolling upgrade. `run` starts this."""
 
 import lzma
 import sys
