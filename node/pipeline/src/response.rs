@@ -1,0 +1,160 @@
+//! The prediction of a pipeline for images, as JSON.
+
+use std::mem::take;
+
+use lineside_wire::{Datatype, ModelName, ModelVersion, Tensor};
+use serde::Serialize;
+
+use crate::{
+    bind::Plan,
+    definition::Source,
+    prediction::{Detection, Prediction},
+    run::{Node, Outcome, Run, State},
+    tensors::{Element, elements},
+};
+
+/// Largest output of a step whose elements are listed. Larger ones are meant for further steps.
+const DATA_BYTES_MAX: usize = 16 << 10;
+
+/// The parameters of a request, which shorten lists after the verdict is known.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Listing {
+    pub(crate) top_k: Option<usize>,
+    pub(crate) threshold: Option<f64>,
+}
+
+#[derive(Serialize)]
+struct Response<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verdict: Option<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    reasons: Vec<String>,
+    boxes: Vec<Detection>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    truncated: bool,
+    steps: Vec<StepReport<'a>>,
+}
+
+#[derive(Serialize)]
+struct StepReport<'a> {
+    name: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    model: Option<&'a ModelName>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<ModelVersion>,
+    state: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    crops: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    left_out: Option<usize>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    count: Option<usize>,
+    time_ms: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    result: Option<&'a Prediction>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    outputs: Vec<OutputReport<'a>>,
+}
+
+#[derive(Serialize)]
+struct OutputReport<'a> {
+    name: &'a str,
+    datatype: Datatype,
+    shape: &'a [u64],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data: Option<Vec<Element>>,
+}
+
+impl Run {
+    /// The response of a finished run, which gives up its boxes for it.
+    pub(crate) fn response(&mut self) -> Vec<u8> {
+        let reasons = self.reasons();
+        let (boxes, is_cut) = self.listing.tree(take(&mut self.nodes), self.outcomes.len());
+        for prediction in self.outcomes.iter_mut().filter_map(|outcome| outcome.result.as_mut()) {
+            self.listing.shorten_labels(prediction);
+        }
+        let words = &self.plan.pipeline.verdict;
+        let word = if reasons.is_empty() { &words.pass } else { &words.fail };
+        let response = Response {
+            verdict: self.plan.has_verdict().then_some(word.as_str()),
+            reasons,
+            boxes,
+            truncated: is_cut || self.outcomes.iter().any(|outcome| !outcome.omissions.is_empty()),
+            steps: self
+                .outcomes
+                .iter()
+                .enumerate()
+                .map(|(at, outcome)| report(&self.plan, at, outcome))
+                .collect(),
+        };
+        serde_json::to_vec(&response).expect("plain values are JSON")
+    }
+}
+
+fn report<'a>(plan: &'a Plan, at: usize, outcome: &'a Outcome) -> StepReport<'a> {
+    let step = &plan.pipeline.steps[at];
+    let is_done = outcome.state == State::Done;
+    let has_crops = step.model.is_some()
+        && matches!(step.source, Source::Crop(_) | Source::Regions(_) | Source::Tiles(_));
+    let output = |tensor: &'a Tensor| OutputReport {
+        name: &tensor.name,
+        datatype: tensor.datatype,
+        shape: tensor.shape.dims(),
+        data: (tensor.bytes.len() <= DATA_BYTES_MAX).then(|| elements(tensor).collect()),
+    };
+    StepReport {
+        name: &step.name,
+        model: step.model.map(|model| &plan.pipeline.models[model].model),
+        version: plan.steps[at].version,
+        state: if is_done { "done" } else { "skipped" },
+        crops: (is_done && has_crops).then_some(outcome.targets.len()),
+        left_out: (outcome.left_out > 0).then_some(outcome.left_out),
+        count: (is_done && !matches!(step.source, Source::Tensors(_))).then_some(outcome.items.len()),
+        time_ms: outcome.took.as_micros() as f64 / 1000.0,
+        result: outcome.result.as_ref(),
+        outputs: outcome.tensors.iter().map(output).collect(),
+    }
+}
+
+impl Listing {
+    /// Puts each box into the result that found it. Returns the others, and whether `top_k` cut a list.
+    fn tree(self, mut nodes: Vec<Node>, steps: usize) -> (Vec<Detection>, bool) {
+        let mut roots: Vec<Vec<Detection>> = (0..steps).map(|_| Vec::new()).collect();
+        let mut is_cut = false;
+        // A box comes after its parent, so it is complete when it is the last.
+        while let Some(Node { step, parent, mut detection }) = nodes.pop() {
+            for prediction in detection.results.values_mut() {
+                self.shorten_labels(prediction);
+                prediction.truncated |=
+                    prediction.boxes.as_mut().is_some_and(|boxes| self.finish_boxes(boxes));
+                is_cut |= prediction.truncated;
+            }
+            let result = parent.and_then(|parent| nodes[parent].detection.results.get_mut(&detection.step));
+            result.map_or(&mut roots[step], |result| result.boxes.get_or_insert_default()).push(detection);
+        }
+        for boxes in &mut roots {
+            is_cut |= self.finish_boxes(boxes);
+        }
+        (roots.into_iter().flatten().collect(), is_cut)
+    }
+
+    /// Turns a list that was filled backwards, and shortens it. Returns whether `top_k` cut it.
+    fn finish_boxes(self, boxes: &mut Vec<Detection>) -> bool {
+        boxes.reverse();
+        boxes.retain(|one| one.score.is_none_or(|score| self.lists(score)));
+        // Regions and tiles have no best ones.
+        let count = self.top_k.filter(|count| boxes.get(*count).is_some_and(|one| one.score.is_some()));
+        count.map(|count| boxes.truncate(count)).is_some()
+    }
+
+    fn shorten_labels(self, prediction: &mut Prediction) {
+        if let Some(labels) = &mut prediction.labels {
+            labels.retain(|label| self.lists(label.score));
+            labels.truncate(self.top_k.unwrap_or(usize::MAX));
+        }
+    }
+
+    fn lists(self, score: f64) -> bool {
+        self.threshold.is_none_or(|min| min <= score)
+    }
+}
