@@ -3,6 +3,7 @@
 #![doc(hidden)]
 
 pub use lineside_node_generation::{fuzz_reasoning as reasoning, fuzz_tool_calls as tool_calls};
+pub use lineside_node_pipeline::fuzzing::pipeline;
 
 /// Longest reason, in bytes: it is written into lists and logs.
 const REASON_BYTES_MAX: usize = 2048;

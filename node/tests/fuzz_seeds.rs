@@ -9,7 +9,7 @@ mod node;
 #[path = "../../tests/fuzz/src/stable.rs"]
 mod stable;
 
-use lineside_node::fuzzing::{bmp, gguf, model, table};
+use lineside_node::fuzzing::{bmp, gguf, model, pipeline, table};
 
 /// Neighbours that the target tries: a second or two in an unoptimised build.
 const NEIGHBOURS: usize = 5_000;
@@ -37,6 +37,14 @@ fn every_seed_and_its_neighbours_pass_the_bmp_target() {
     stable::try_all("bmp", NEIGHBOURS, node::bmp);
     for (name, bytes) in stable::seeds("bmp") {
         assert_eq!(bmp(&bytes), !name.starts_with("general-"), "{name}");
+    }
+}
+
+#[test]
+fn every_seed_and_its_neighbours_pass_the_pipeline_target() {
+    stable::try_all("pipeline", NEIGHBOURS, node::pipeline);
+    for (name, bytes) in stable::seeds("pipeline") {
+        assert_eq!(pipeline(&bytes), !name.starts_with("refused-"), "{name}");
     }
 }
 

@@ -21,6 +21,11 @@ pub fn bmp(bytes: &[u8]) {
     lineside_node::fuzzing::bmp(bytes);
 }
 
+/// A pipeline's file, and the predictions of its steps.
+pub fn pipeline(bytes: &[u8]) {
+    lineside_node::fuzzing::pipeline(bytes);
+}
+
 /// What a language model writes, as the parsers of reasoning and of tool calls read it.
 pub fn tool_calls(bytes: &[u8]) {
     lineside_node::fuzzing::reasoning(&bytes[..bytes.len().min(32)]);

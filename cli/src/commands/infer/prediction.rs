@@ -18,7 +18,8 @@ pub(super) fn read(answer: &Answer) -> Result<Map<String, Value>, Failure> {
 pub(super) fn lines(prediction: &Map<String, Value>) -> Vec<String> {
     let entries = |name: &str| prediction.get(name).and_then(Value::as_array).into_iter().flatten();
     let mut lines: Vec<_> =
-        ["labels", "boxes", "entities"].into_iter().flat_map(entries).map(scored).collect();
+        ["labels", "boxes", "entities"].into_iter().flat_map(entries).flat_map(with_results).collect();
+    lines.extend(entries("steps").flat_map(step));
     lines.extend(entries("results").zip(1..).flat_map(|(entry, number)| result(entry, number)));
     lines.extend(entries("rows").zip(1..).map(|(entry, number)| row(entry, number)));
     lines.extend(prediction.get("anomaly").map(|anomaly| {
@@ -41,7 +42,39 @@ pub(super) fn lines(prediction: &Map<String, Value>) -> Vec<String> {
         };
         lines.push(format!("truncated: {what}"));
     }
+    lines.extend(entries("reasons").filter_map(Value::as_str).map(str::to_owned));
     lines.extend(prediction.get("verdict").and_then(Value::as_str).map(|word| format!("verdict: {word}")));
+    lines
+}
+
+/// A box, and below it what the later steps of a pipeline found on it.
+fn with_results(entry: &Value) -> Vec<String> {
+    let results = entry["results"].as_object().into_iter().flatten();
+    let later = results.flat_map(|(step, result)| step_result(step, result)).map(|line| format!("  {line}"));
+    [scored(entry)].into_iter().chain(later).collect()
+}
+
+/// A step's prediction, with only the best of its labels.
+fn step_result(step: &str, result: &Value) -> Vec<String> {
+    let mut result = result.as_object().cloned().unwrap_or_default();
+    if let Some(Value::Array(labels)) = result.get_mut("labels") {
+        labels.truncate(1);
+    }
+    let verdict = result.remove("verdict");
+    let mut own = if result.is_empty() { Vec::new() } else { lines(&result) };
+    own.extend(verdict.as_ref().and_then(Value::as_str).map(str::to_owned));
+    let own = if result.contains_key("boxes") || own.is_empty() { own } else { vec![own.join("  ")] };
+    own.into_iter().map(|line| format!("{step}: {line}")).collect()
+}
+
+/// What a step of a pipeline gave apart from boxes.
+fn step(entry: &Value) -> Vec<String> {
+    let name = entry["name"].as_str().unwrap_or_default();
+    let mut lines = step_result(name, &entry["result"]);
+    lines.extend(entry["outputs"].as_array().into_iter().flatten().filter_map(|output| {
+        Some(format!("{name}: {} = {}", output["name"].as_str()?, shortened(output["data"].as_array()?)))
+    }));
+    lines.extend((entry["state"] == "skipped").then(|| format!("{name}: skipped")));
     lines
 }
 
@@ -50,7 +83,8 @@ fn scored(entry: &Value) -> String {
     let label = entry["label"].as_str().map_or_else(|| entry["index"].to_string(), str::to_owned);
     let count = |name: &str| entry[name].as_array().map(|list| format!("{name}: {}", list.len()));
     let parts = [
-        Some(format!("{:.3}  {label}", number(&entry["score"]))),
+        entry.get("score").map(|score| format!("{:.3}", number(score))),
+        Some(label),
         entry.get("box").map(Value::to_string),
         entry
             .get("rotated")
@@ -97,6 +131,16 @@ mod tests {
         let boxes = r#"{"boxes":[{"index":2,"score":0.8,"box":[1.0,0.0,3.0,2.4]}],"verdict":"NOK"}"#;
         assert_eq!(shown(boxes), ["0.800  2  [1.0,0.0,3.0,2.4]", "verdict: NOK"]);
         assert_eq!(shown(r#"{"boxes":[]}"#), ["nothing detected"]);
+    }
+
+    #[test]
+    fn a_pipeline_shows_later_results_below_their_box() {
+        let json = r#"{"verdict":"NOK","reasons":["too few"],"steps":[{"name":"text","state":"skipped"}],"boxes":[
+            {"label":"left","index":0,"box":[0,0,3,2],"results":{"state":{"verdict":"OK","labels":[
+                {"label":"good","index":0,"score":0.9},{"label":"bent","index":1,"score":0.1}]}}}]}"#;
+        let expected =
+            ["left  [0,0,3,2]", "  state: 0.900  good  OK", "text: skipped", "too few", "verdict: NOK"];
+        assert_eq!(shown(json), expected);
     }
 
     #[test]

@@ -37,6 +37,7 @@ pub(super) fn schemas() -> Value {
             "properties": {"label": label(), "index": index(), "score": score()},
         },
         "Box": detection(),
+        "PipelineStep": pipeline_step(),
         "Entity": {
             "type": "object",
             "required": ["label", "score", "text", "start", "end"],
@@ -118,6 +119,8 @@ fn prediction() -> Value {
             "results": list_of("TextResult"),
             "rows": list_of("Row"),
             "tokens": count("The tokens that a reranker read."),
+            "steps": list_of("PipelineStep"),
+            "reasons": {"type": "array", "items": text("What failed a pipeline's verdict, or was left out.")},
             "truncated": flag("The list of boxes was cut, or only the start of the text was read."),
             "verdict": verdict(),
         },
@@ -130,13 +133,35 @@ fn prediction() -> Value {
     })
 }
 
+fn pipeline_step() -> Value {
+    json!({
+        "type": "object",
+        "required": ["name", "state", "time_ms"],
+        "properties": {
+            "name": text("The step's name in its pipeline."),
+            "model": text("Its model."),
+            "version": text("The model's version."),
+            "state": {"type": "string", "enum": ["done", "skipped"]},
+            "crops": count("The crops, regions or tiles that it ran on."),
+            "left_out": count("Those that it did not run on."),
+            "count": count("Its results, after its filter."),
+            "time_ms": {"type": "number", "description": "Its duration, with queueing."},
+            "result": {"type": "object", "description": "The model's prediction for the whole image, without boxes."},
+            "outputs": {"type": "array", "items": {"type": "object"}, "description": "The tensors that it gave."},
+        },
+    })
+}
+
 fn detection() -> Value {
     let points = json!({"type": "array", "items": numbers("x and y.")});
     json!({
         "type": "object",
-        "description": "All coordinates are in pixels of the image as it was sent.",
-        "required": ["index", "score", "box"],
+        "description": "All coordinates are in pixels of the image as it was sent. A pipeline's regions and tiles \
+                        have no score.",
+        "required": ["index", "box"],
         "properties": {
+            "step": text("The step of a pipeline that found it."),
+            "results": {"type": "object", "description": "The predictions of a pipeline's later steps, by step."},
             "label": label(),
             "index": index(),
             "score": score(),
