@@ -34,6 +34,8 @@ pub struct ShapeLimits {
     elements_max: Option<u64>,
     /// Most rows; 0 is no such limit. Then every input's first dimension is theirs.
     rows_max: u32,
+    /// Whether elements of BYTES may be any bytes. ONNX Runtime takes only UTF-8.
+    takes_binary: bool,
 }
 
 impl ShapeLimits {
@@ -42,12 +44,27 @@ impl ShapeLimits {
         let names: Vec<&str> = inputs.map(|spec| spec.name.as_str()).collect();
         let place = |name: &String| names.iter().position(|input| input == name);
         let shapes = settings.max_shape.iter().filter_map(|(name, max)| Some((place(name)?, max.clone())));
-        Self { shapes: shapes.collect(), elements_max: settings.elements_max, rows_max: 0 }
+        Self {
+            shapes: shapes.collect(),
+            elements_max: settings.elements_max,
+            rows_max: 0,
+            takes_binary: false,
+        }
+    }
+
+    /// The same, where elements of BYTES may be any bytes, or may not.
+    pub(crate) fn with_binary(self, takes_binary: bool) -> Self {
+        Self { takes_binary, ..self }
     }
 
     /// The same, for at most so many rows.
     pub(crate) fn of_rows(self, rows_max: u32) -> Self {
         Self { rows_max, ..self }
+    }
+
+    /// Most rows of one run.
+    pub(crate) fn rows_max(&self) -> u64 {
+        if self.rows_max == 0 { u64::MAX } else { self.rows_max.into() }
     }
 
     /// Looks at inputs in the model's order.
@@ -118,7 +135,7 @@ pub fn check(
             )));
         };
         given.swap(place, place + behind);
-        fits(model, spec, &given[place])?;
+        fits(model, spec, limits, &given[place])?;
     }
     given.truncate(signature.inputs.len());
     limits.keep(model, &given)?;
@@ -137,7 +154,7 @@ pub fn check_brought<'a>(
     brought: &[Tensor],
 ) -> Result<(), Fault> {
     within_limits(brought)?;
-    specs.zip(brought).try_for_each(|(spec, tensor)| fits(model, spec, tensor))?;
+    specs.zip(brought).try_for_each(|(spec, tensor)| fits(model, spec, limits, tensor))?;
     limits.keep(model, brought)
 }
 
@@ -163,7 +180,7 @@ fn within_limits(given: &[Tensor]) -> Result<(), Fault> {
     }
 }
 
-fn fits(model: &ModelName, spec: &TensorSpec, tensor: &Tensor) -> Result<(), Fault> {
+fn fits(model: &ModelName, spec: &TensorSpec, limits: &ShapeLimits, tensor: &Tensor) -> Result<(), Fault> {
     let name = &spec.name;
     if spec.datatype != tensor.datatype {
         let takes = spec.datatype;
@@ -186,7 +203,7 @@ fn fits(model: &ModelName, spec: &TensorSpec, tensor: &Tensor) -> Result<(), Fau
         )));
     }
     match spec.datatype {
-        Datatype::Bytes => texts(model, name, tensor),
+        Datatype::Bytes if !limits.takes_binary => texts(model, name, tensor),
         _ => Ok(()),
     }
 }

@@ -19,8 +19,13 @@ use serde::de::DeserializeOwned;
 use toml::Value;
 
 use crate::{
-    ModelContext, TaskContext, TaskError, classify::Classify, embed::Embed, origins::Origins,
-    predict::Predict, rerank::Rerank, table::Table,
+    ModelContext, TaskContext, TaskError,
+    classify::Classify,
+    embed::Embed,
+    origins::Origins,
+    predict::{Predict, Regions},
+    rerank::Rerank,
+    table::Table,
 };
 
 /// Every task kind, in the order of their sections in the sample file.
@@ -90,12 +95,22 @@ pub(crate) trait Handler: Debug + Send + Sync {
         inputs: Vec<Tensor>,
     ) -> Result<TaskRequest, Fault>;
 
+    /// The work for regions of a decoded image. `None` for a task that takes no images.
+    fn accept_regions(self: Arc<Self>, _regions: Regions) -> Option<TaskRequest> {
+        None
+    }
+
     /// Runs the model once at load, to find what no file tells. Returns warnings.
     ///
     /// # Errors
     /// The settings belong to another model.
     fn probe(&mut self, _turn: &mut TaskContext<'_>) -> Result<Vec<String>, SettingError> {
         Ok(Vec::new())
+    }
+
+    /// The names of the labels in its results, by index.
+    fn labels(&self) -> &[String] {
+        &[]
     }
 
     /// The names of an output's elements, for top-k classification of the model's own tensors.

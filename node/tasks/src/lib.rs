@@ -3,6 +3,7 @@
 //! ```text
 //!   tensors ──> check ─────────────> session ──> (classes) ──> tensors
 //!   an image ─> pixels ────────────> session ──> labels, boxes, an anomaly score, a vector    `predict`
+//!   regions ──> crops ─> batches ──> session ──> the same for each crop, for a pipeline       `predict`
 //!   texts ────> tokens ─> batches ─> session ──> vectors, labels, entities, an order          `embed`, `classify`, `rerank`
 //!   a table ──> rows ───> chunks ──> session ──> classes, values                              `table`
 //! ```
@@ -62,6 +63,7 @@ use tokio::time::Instant;
 
 pub use implied::TaskModel;
 pub use kind::{TaskRequest, check_sections, effective_settings, imply_task, sample_settings, schema};
+pub use predict::DecodedImage;
 #[doc(hidden)]
 pub use predict::is_read_in_place as is_bmp_read_in_place;
 pub use report::split_report;
@@ -85,6 +87,8 @@ pub struct Tasks {
     rejection: String,
     /// See [`Self::identity`].
     is_released_export: bool,
+    /// See [`Self::with_batch_size`].
+    batch_size: u64,
 }
 
 /// A request that fits its model.
@@ -222,7 +226,27 @@ impl Tasks {
         let load = |kind: &Kind| Some((kind.load)(settings.tasks.get(kind.section.name)?, fit));
         let loaded = KINDS.iter().filter_map(load).collect::<Result<_, _>>()?;
         let is_released_export = identity::is_released_export(&graph.metadata);
-        Ok(Self { loaded, limits, labels, has_rows, rejection: String::new(), is_released_export })
+        Ok(Self {
+            loaded,
+            limits,
+            labels,
+            has_rows,
+            rejection: String::new(),
+            is_released_export,
+            batch_size: 1,
+        })
+    }
+
+    /// Lets up to so many crops share a run. Only for a model whose rows were found to be independent.
+    #[must_use]
+    pub fn with_batch_size(self, rows: u64) -> Self {
+        Self { batch_size: rows.min(self.limits.rows_max()), ..self }
+    }
+
+    /// Accepts any bytes in inputs of BYTES, such as an image's file. For models that ONNX Runtime does not run.
+    #[must_use]
+    pub fn with_binary_inputs(self) -> Self {
+        Self { limits: self.limits.with_binary(true), ..self }
     }
 
     /// Why the model serves raw tensors only, and what changes that; empty where there is nothing to say.
@@ -279,6 +303,29 @@ impl Tasks {
             Some(own) => Arc::clone(&own.handler).accept(model, params, given).map(Request::Task),
             None => Err(self.cannot(model, signature, task)),
         }
+    }
+
+    /// A request for the model's prediction of each region: left, top, right and bottom, in whole pixels.
+    ///
+    /// Its output is one BYTES tensor with an element for each region: the JSON that the model gives for that crop as a
+    /// lossless file, in the crop's pixels.
+    ///
+    /// # Errors
+    /// The model takes no images, or a region is empty or leaves the image.
+    pub fn fit_regions(
+        &self,
+        model: &ModelName,
+        image: Arc<DecodedImage>,
+        regions: Vec<[u32; 4]>,
+    ) -> Result<Request, Fault> {
+        let regions = predict::Regions::new(image, regions, self.batch_size).map_err(invalid)?;
+        let own = self.loaded.iter().find(|own| own.section == TaskInfo::PREDICT);
+        let request = own.and_then(|own| Arc::clone(&own.handler).accept_regions(regions));
+        request.map(Request::Task).ok_or_else(|| {
+            invalid(format!(
+                "{model} takes no images: a section [predict] in its model.toml makes it take them"
+            ))
+        })
     }
 
     fn fit_tensors(
@@ -347,6 +394,12 @@ impl Tasks {
             }
             Request::Task(TaskRequest(work)) => work(turn),
         }
+    }
+
+    /// The names of the labels that it gives for images; empty where they have none.
+    pub fn image_labels(&self) -> &[String] {
+        let own = self.loaded.iter().find(|own| own.section == TaskInfo::PREDICT);
+        own.map(|own| own.handler.labels()).unwrap_or_default()
     }
 
     /// The names of an output's elements.

@@ -5,7 +5,8 @@
 //!   a request: `image`, `bmp` ─> `raster` ─> `geometry` ─> `resample` ─> `pixels` ─> session ─> the decoder ─> JSON
 //! ```
 //!
-//! The decoders are `classification`, `detection`, `anomaly` and `embedding`.
+//! The decoders are `classification`, `detection`, `anomaly` and `embedding`. `regions` takes the same path for each crop
+//! of an image that a pipeline has decoded.
 //!
 //! **Invariant:** a verdict depends on the model's settings alone. A request's parameters change only what is listed.
 
@@ -15,6 +16,7 @@ mod boxes;
 mod classification;
 mod complete;
 mod contours;
+mod decoded;
 mod detection;
 mod detr;
 mod embedding;
@@ -25,6 +27,7 @@ mod labels;
 mod masks;
 mod pixels;
 mod raster;
+mod regions;
 mod resample;
 mod response;
 mod rotated;
@@ -46,12 +49,12 @@ use lineside_wire::{
     bytes_tensor, task_kind,
 };
 
-pub use self::image::is_read_in_place;
-pub(crate) use self::settings::Predict;
 use self::{
     anomaly::AnomalyDetector, classification::Classifier, detection::Detector, geometry::Placement,
     input::Input, pixels::Image, settings::Embedding,
 };
+pub use self::{decoded::DecodedImage, image::is_read_in_place};
+pub(crate) use self::{regions::Regions, settings::Predict};
 use crate::{
     ModelContext, TaskContext, TaskError, invalid,
     kind::{Handler, TaskKind, TaskRequest},
@@ -208,6 +211,10 @@ impl Handler for Predictor {
         Ok(TaskRequest(Box::new(move |turn| self.run(&tensor.bytes, options, turn))))
     }
 
+    fn accept_regions(self: Arc<Self>, regions: Regions) -> Option<TaskRequest> {
+        Some(TaskRequest(Box::new(move |turn| self.run_regions(&regions, turn))))
+    }
+
     fn probe(&mut self, turn: &mut TaskContext<'_>) -> Result<Vec<String>, SettingError> {
         let mut warnings = std::mem::take(&mut self.warnings);
         let [width, height] = self.input.geometry.size;
@@ -241,6 +248,10 @@ impl Handler for Predictor {
             Decoder::Detection(_) | Decoder::Embedding(_) => None,
         });
         Ok(warnings)
+    }
+
+    fn labels(&self) -> &[String] {
+        &self.labels
     }
 
     fn labels_of(&self, output: usize) -> &[String] {
@@ -301,12 +312,7 @@ impl Predictor {
         turn.finish(|| {
             let outputs = numbers(&outputs)?;
             let json = self.decode(&outputs, &placement, options).map_err(TaskError::Outputs)?;
-            let bytes = bytes_tensor([&json[..]]).map_err(RunError::from)?;
-            let tensor = Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![1], bytes.into());
-            report::attach(
-                vec![tensor.map_err(RunError::from)?],
-                self.report(&outputs, &placement, options.report),
-            )
+            report::attach(vec![predictions(&[json])?], self.report(&outputs, &placement, options.report))
         })
     }
 
@@ -333,6 +339,12 @@ impl Predictor {
             Decoder::Embedding(embedding) => embedding::decode(&outputs[0], *embedding),
         }
     }
+}
+
+/// The output of the task, with one element for each image.
+fn predictions(documents: &[Vec<u8>]) -> Result<Tensor, RunError> {
+    let bytes = bytes_tensor(documents.iter().map(Vec::as_slice))?;
+    Ok(Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![documents.len() as u64], bytes.into())?)
 }
 
 fn numbers(outputs: &[Tensor]) -> Result<Vec<Output>, TaskError> {

@@ -42,7 +42,7 @@ pub(super) fn raster<'a>(file: &'a [u8], size: [u32; 2], palette: Option<&[[u8; 
     let stride = (width as usize).checked_mul(format.step())?.checked_next_multiple_of(4)?;
     let rows = file.get(field(ROWS_OFFSET)? as usize..)?.get(..stride.checked_mul(height as usize)?)?;
     let is_bottom_up = field(HEIGHT)?.cast_signed() > 0;
-    Some(Raster { width, height, format, bytes: Cow::Borrowed(rows), is_bottom_up, as_gray: false })
+    Some(Raster { width, height, format, bytes: Cow::Borrowed(rows), left: 0, is_bottom_up, as_gray: false })
 }
 
 /// BMP has no format for gray: cameras write a palette in which each index is its own brightness.

@@ -240,7 +240,7 @@ fn beginning(file: &[u8]) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use image::{
         ExtendedColorType, ImageEncoder as _,
         codecs::{bmp::BmpEncoder, jpeg::JpegEncoder, png::PngEncoder, tiff::TiffEncoder},
@@ -257,6 +257,18 @@ mod tests {
         let mut file = Vec::new();
         PngEncoder::new(&mut file).write_image(bytes, width, height, color).unwrap();
         file
+    }
+
+    /// A PNG or BMP file of 1, 3 or 4 channels.
+    pub(crate) fn encode([width, height]: [u32; 2], channels: u32, bytes: &[u8], is_bmp: bool) -> Vec<u8> {
+        let color = match channels {
+            1 => ExtendedColorType::L8,
+            3 => ExtendedColorType::Rgb8,
+            _ => ExtendedColorType::Rgba8,
+        };
+        let mut bmp = Vec::new();
+        BmpEncoder::new(&mut bmp).write_image(bytes, width, height, color).unwrap();
+        if is_bmp { bmp } else { png(width, height, color, bytes) }
     }
 
     fn jpeg(width: u32, height: u32, colour: [u8; 3]) -> Vec<u8> {

@@ -38,8 +38,10 @@ pub(crate) struct Raster<'a> {
     pub(super) width: u32,
     pub(super) height: u32,
     pub(super) format: Format,
-    /// Exactly `height` rows, which may end in padding.
+    /// Exactly `height` rows, which may go on beyond `width`.
     pub(super) bytes: Cow<'a, [u8]>,
+    /// Pixels at the start of each stored row that lie outside a crop.
+    pub(super) left: usize,
     pub(super) is_bottom_up: bool,
     /// Whether colours are read as their brightness.
     pub(super) as_gray: bool,
@@ -48,7 +50,7 @@ pub(crate) struct Raster<'a> {
 impl Raster<'_> {
     /// Rows from the top down, without padding.
     pub(super) const fn packed([width, height]: [u32; 2], format: Format, bytes: Vec<u8>) -> Self {
-        Self { width, height, format, bytes: Cow::Owned(bytes), is_bottom_up: false, as_gray: false }
+        Self { width, height, format, bytes: Cow::Owned(bytes), left: 0, is_bottom_up: false, as_gray: false }
     }
 
     /// Bytes per pixel of [`Self::row`]: 1, 3 or 4.
@@ -75,7 +77,7 @@ impl Raster<'_> {
         let height = self.height as usize;
         let start = self.bytes.len() / height * if self.is_bottom_up { height - 1 - row } else { row };
         let step = self.format.step();
-        let stored = &self.bytes[start..][columns.start * step..columns.end * step];
+        let stored = &self.bytes[start + self.left * step..][columns.start * step..columns.end * step];
         let indices = stored.iter().map(|index| usize::from(*index));
         Cow::Owned(match (&self.format, self.as_gray) {
             (Format::Gray, _) | (Format::Colour { .. }, false) => return Cow::Borrowed(stored),

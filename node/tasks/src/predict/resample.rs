@@ -15,7 +15,7 @@ use super::{
 };
 
 /// Least bytes for a thread to read. They take about 0.2 ms, a few times what it takes to start the thread.
-const THREAD_BYTES_MIN: f64 = 2e6;
+pub(super) const THREAD_BYTES_MIN: f64 = 2e6;
 
 /// A weight of 1 in OpenCV.
 const OPENCV_ONE: f32 = 2048.0;
@@ -51,6 +51,11 @@ pub(super) fn resample(
 }
 
 fn useful_threads(placement: &Placement, filter: Filter, channels: usize, most: usize) -> usize {
+    ((bytes_read(placement, filter, channels) / THREAD_BYTES_MIN) as usize).min(most).max(1)
+}
+
+/// About how many of the image's bytes a resize reads: the measure of its time.
+pub(super) fn bytes_read(placement: &Placement, filter: Filter, channels: usize) -> f64 {
     let read = |axis: &Axis| {
         let per_pixel = match filter {
             Filter::Nearest => 1.0,
@@ -60,8 +65,7 @@ fn useful_threads(placement: &Placement, filter: Filter, channels: usize, most: 
         };
         axis.covered().len() as f64 * per_pixel
     };
-    let bytes = read(&placement.x) * read(&placement.y) * channels as f64;
-    ((bytes / THREAD_BYTES_MIN) as usize).min(most).max(1)
+    read(&placement.x) * read(&placement.y) * channels as f64
 }
 
 /// The pixels of the input that show the image: gray, or red, green and blue.
@@ -84,15 +88,21 @@ fn resize(image: &Raster<'_>, placement: &Placement, filter: Filter, threads: us
     bytes
 }
 
-/// Splits the new rows and their `bytes` into one band per thread. The calling thread is one of them.
+/// Splits the new rows and their `bytes` into one band per thread.
 fn in_bands<T: Sync>(rows: &[T], bytes: &mut [u8], threads: usize, fill: impl Fn(&[T], &mut [u8]) + Sync) {
     let (height, row_bytes) = (rows.len().div_ceil(threads), bytes.len() / rows.len());
-    let bands = Mutex::new(rows.chunks(height).zip(bytes.chunks_mut(height * row_bytes)));
-    let next = || bands.lock().ok()?.next();
-    let work = || std::iter::from_fn(next).for_each(|(rows, band)| fill(rows, band));
+    let bands = rows.chunks(height).zip(bytes.chunks_mut(height * row_bytes));
+    in_parallel(bands, threads, |(rows, band)| fill(rows, band));
+}
+
+/// Calls `each` for every item, on `threads` threads. The calling thread is one of them.
+pub(super) fn in_parallel<T>(items: impl Iterator<Item = T> + Send, threads: usize, each: impl Fn(T) + Sync) {
+    let items = Mutex::new(items);
+    let next = || items.lock().ok()?.next();
+    let work = || std::iter::from_fn(next).for_each(&each);
     thread::scope(|scope| {
         for _ in 1..threads {
-            // If a thread cannot start, the others take its band.
+            // If a thread cannot start, the others take its items.
             drop(thread::Builder::new().name("lineside-resize".to_owned()).spawn_scoped(scope, work));
         }
         work();
