@@ -11,7 +11,7 @@ import os
 # One thread adds up in one order, so that two runs give the same bytes. To be set before numpy loads.
 os.environ["OPENBLAS_NUM_THREADS"] = os.environ["OMP_NUM_THREADS"] = "1"
 
-from recipes import plain, samples, spell, surface, talk, tasks, vibration
+from recipes import plain, samples, spell, surface, talk, tasks, trays, vibration
 from recipes.check import check
 from recipes.places import SERVED, TESTED, model_file, write
 
@@ -48,6 +48,7 @@ def make() -> None:
     spell.make()
     tasks.make()
     samples.make()
+    trays.make()
 
 
 if __name__ == "__main__":

@@ -11,7 +11,7 @@ import onnx
 import onnxruntime
 from numpy.typing import NDArray
 
-from . import parts, plain, png, surface, tasks, vibration
+from . import parts, plain, png, surface, tasks, trays, vibration
 from .arrays import Bools
 from .graph import IR_VERSION, OPSET
 from .places import ACCURACY, README, SAMPLES, SERVED, TESTED, Model, classify, judge, model_file, read_json
@@ -40,6 +40,10 @@ INTERFACES = {
     tasks.COLOR: (
         {"image": ("tensor(float)", ["batch", 3, tasks.COLOR_SIZE, tasks.COLOR_SIZE])},
         {"logits": ("tensor(float)", ["batch", 3])},
+    ),
+    trays.FINDER: (
+        {"image": ("tensor(float)", [1, 1, trays.SIDE, trays.SIDE])},
+        {"boxes": ("tensor(float)", [trays.CANDIDATES, 4]), "scores": ("tensor(float)", [trays.CANDIDATES])},
     ),
     tasks.EMBED: (
         {name: ("tensor(int64)", ["batch", "tokens"]) for name in ("input_ids", "attention_mask")},
@@ -88,11 +92,12 @@ def check() -> list[str]:
     check_vibration(hold)
     check_plain(hold)
     check_tasks(hold)
+    check_trays(hold)
     return faults
 
 
 def check_files(hold: Hold) -> None:
-    served = [surface.NAME, vibration.NAME, "add", tasks.COLOR, tasks.EMBED]
+    served = [surface.NAME, vibration.NAME, "add", tasks.COLOR, tasks.EMBED, trays.FINDER]
     slow = ["slow-add", "slow-add-twice", "slow-add-fourfold"]
     tested = [*slow, "add-fails", "add-hangs", "add-offset", "divide", "echo", "accumulate", "marks", "mlp"]
     for root, names in (SERVED, served), (TESTED, tested):
@@ -142,7 +147,7 @@ def check_vibration(hold: Hold) -> None:
 
 
 def check_tasks(hold: Hold) -> None:
-    for name, text in tasks.SETTINGS.items():
+    for name, text in (tasks.SETTINGS | trays.SETTINGS).items():
         hold(f"{name}: model.toml as it is made", (SERVED / name / "model.toml").read_text() == text)
     for image in read_json(SAMPLES / tasks.COLOR / "labels.json")["images"]:
         picture = png.decode((SAMPLES / tasks.COLOR / image["file"]).read_bytes())
@@ -156,6 +161,15 @@ def check_tasks(hold: Hold) -> None:
     # Scratches are nearer to cracks than to bearings, and bearings to a noise than to welds.
     hold(f"{tasks.EMBED}: what is alike is near", vectors[0] @ vectors[1] > vectors[0] @ vectors[2])
     hold(f"{tasks.EMBED}: what is alike is near, again", vectors[2] @ vectors[3] > vectors[2] @ vectors[4])
+
+
+def check_trays(hold: Hold) -> None:
+    folder = SAMPLES / trays.PIPELINE
+    for image, pockets in zip(read_json(folder / "labels.json")["images"], trays.TRAYS.values(), strict=True):
+        name, inspected = image["file"], trays.inspect(png.decode((folder / image["file"]).read_bytes()))
+        hold(f"{trays.PIPELINE}: {name} gets its expected answer", {"file": name, **inspected} == image)
+        labels = [part["label"] for part in inspected["parts"]]
+        hold(f"{trays.PIPELINE}: {name} is right about every part", labels == [label for label in pockets if label])
 
 
 def check_accuracy(hold: Hold, name: str, samples: Bools, held_out: Bools) -> None:

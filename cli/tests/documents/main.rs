@@ -75,7 +75,7 @@ fn run_page(page: &Page) -> usize {
         for command in QUICKSTART {
             shell.run(command, None);
         }
-        shell.run("lineside status", Some(&Shown::Lines(vec!["models   5 of 5 ready".to_owned()])));
+        shell.run("lineside status", Some(&Shown::Lines(vec!["models   7 of 7 ready".to_owned()])));
     }
     for Block { commands, output } in &blocks {
         for (index, command) in commands.iter().enumerate() {

@@ -173,6 +173,7 @@ fn the_sample_models_are_taken_as_what_they_are() {
         ("repository", "add"),
         ("repository", "color"),
         ("repository", "embed"),
+        ("repository", "part-finder"),
         ("repository", "surface-defects"),
         ("repository", "vibration-anomaly"),
         ("test", "echo"),
