@@ -19,11 +19,14 @@ SIDE = 224
 MEAN, STD = [0.485, 0.456, 0.406], [0.229, 0.224, 0.225]
 
 
-def onnx_runtime(model: Path) -> Callable[[Floats], Floats]:
+def onnx_runtime(model: Path, config: dict[str, str] | None = None) -> Callable[[Floats], Floats]:
     import onnxruntime
 
     onnxruntime.set_default_logger_severity(3)
-    session = onnxruntime.InferenceSession(model / "1/model.onnx")
+    options = onnxruntime.SessionOptions()
+    for entry in (config or {}).items():
+        options.add_session_config_entry(*entry)
+    session = onnxruntime.InferenceSession(model / "1/model.onnx", options)
     name = session.get_inputs()[0].name
     return lambda tensor: session.run(None, {name: tensor})[0]
 
