@@ -1,9 +1,13 @@
 """Files that are dropped into a folder have their results beside them, however they come there and whatever they are."""
 
+import contextlib
+import hashlib
 import itertools
 import json
 import os
+import shutil
 import time
+from functools import partial
 
 import pytest
 from member import BrokerMember, add, picture, sum_of
@@ -147,6 +151,125 @@ def test_several_members_divide_one_folder_and_take_over_from_a_dead_one(tmp_pat
         weld.kill()
         last = drop(1)
         press.wait_until(lambda: len(results()) == last + 1, timeout=120)
-        assert list((sums / ".processing").glob("*.1")), "the claims of who took over"
         for number in results():
             assert sum_of((sums / f"{number}.json{RESULT}").read_text()) == number + 1
+
+
+def folder(place, model="add", **settings):
+    place.mkdir(exist_ok=True)
+    return {"name": place.name, "kind": "folder", "url": str(place), "model": model, **settings}
+
+
+def result_of(file):
+    """The result beside a file; empty if there is none."""
+    try:
+        return json.loads(file.with_name(file.name + RESULT).read_text())
+    except FileNotFoundError:
+        return {}
+
+
+def judged(file):
+    """The result beside a file, if it names the file's hash."""
+    result = result_of(file)
+    with contextlib.suppress(FileNotFoundError):
+        if result.get("input_sha256") == hashlib.sha256(file.read_bytes()).hexdigest():
+            return result
+    return None
+
+
+def claims(place):
+    return [path for path in (place / ".processing").glob("*") if not path.name.startswith("member")]
+
+
+def test_a_result_follows_the_bytes_of_its_file(tmp_path):
+    sums, pictures = tmp_path / "sums", tmp_path / "pictures"
+    # Only events can lead to a result.
+    brokers = [folder(sums, settle="10m"), folder(pictures, "color", settle="10m", finished="move")]
+    with BrokerMember(tmp_path, brokers) as press:
+        press.wait_for_brokers()
+        # The first scan, which starts the events, has reported these.
+        for place in [sums, pictures]:
+            (place / "subfolder").mkdir()
+        press.wait_until(lambda: all(broker["warnings"] for broker in press.brokers()))
+        file = sums / "part.json"
+        for number in [1, 2]:
+            file.write_text(add(number, 1))
+            os.utime(file, (1000, 1000))
+            assert press.wait_until(lambda: judged(file))["outputs"][0]["data"] == [number + 1]
+        with open(file, "w") as writer:
+            writer.write("[")
+            writer.flush()
+            press.wait_until(lambda: not result_of(file))
+        error = press.wait_until(lambda: judged(file))
+        assert "error" in error and error["model_version"] == "1"
+        press.wait_until(lambda: not claims(sums))
+
+        # A writer that closes its file and opens it again finds it where it was.
+        whole = picture(255, 0, 0)
+        (pictures / "paused.bmp").write_bytes(whole[:999])
+        (pictures / "other.bmp").write_bytes(whole)
+        press.wait_until(lambda: judged(pictures / "done/other.bmp"))
+        with open(pictures / "paused.bmp", "ab") as writer:
+            writer.write(whole[999:])
+        press.wait_until(lambda: judged(pictures / "done/paused.bmp"))
+        assert (pictures / "done/paused.bmp").read_bytes() == whole and not (pictures / "failed").exists()
+
+        # A file that is moved back gets the result of the version that serves now.
+        shutil.copytree(tmp_path / "models/color/1", tmp_path / "version")
+        (tmp_path / "version").rename(tmp_path / "models/color/2")
+        press.wait_until(lambda: press.post("/v2/models/color/predict", whole).json().get("model_version") == "2")
+        (pictures / "done/other.bmp").rename(pictures / "other.bmp")
+        press.wait_until(lambda: (judged(pictures / "done/other.bmp") or {}).get("model_version") == "2")
+
+
+def test_what_gets_no_result_is_reported_and_subfolders_can_be_included(tmp_path):
+    flat, deep, moved = tmp_path / "flat", tmp_path / "deep", tmp_path / "moved"
+    brokers = [folder(flat), folder(deep, recursive=True), folder(moved, "color", finished="move")]
+    for place, line in itertools.product([flat, deep], [1, 2]):
+        (place / f"line-{line}").mkdir()
+        (place / f"line-{line}/part.json").write_text(add(line, 1))
+    (flat / "nothing.json").touch()
+    (deep / "outside").symlink_to(flat)
+    whole = picture(0, 0, 255)
+    with (
+        BrokerMember(tmp_path, [broker | {"settle": "1s"} for broker in brokers]) as press,
+        open(flat / "restless.json", "wb", buffering=0) as restless,
+        open(moved / "held.bmp", "wb", buffering=0) as held,
+    ):
+        held.truncate(len(whole))
+        held.write(whole[:999])
+        for line in [1, 2]:
+            result = press.wait_until(partial(judged, deep / f"line-{line}/part.json"))
+            assert result["outputs"][0]["data"] == [line + 1]
+        assert "outside" in str(press.broker("deep")["warnings"]) and not list(flat.rglob(f"*{RESULT}"))
+        parts = ["line-1, line-2. Set recursive", "empty files are skipped: nothing.json", "never settle: restless.json"]
+        press.wait_until(lambda: restless.write(b" ") and all(part in press.run("jobs").stdout for part in parts))
+
+        # A writer that pauses for so long that its file is moved goes on in `done`.
+        press.wait_until((moved / "done/held.bmp").exists)
+        held.write(whole[999:])
+        held.close()
+        assert press.wait_until(lambda: judged(moved / "done/held.bmp"))["labels"][0]["label"] == "blue"
+
+
+def test_a_new_file_overtakes_a_backlog_and_a_full_member_leaves_it_to_another(tmp_path):
+    sums = tmp_path / "sums"
+    broker = folder(sums, settle="1s")
+    backlog = [sums / f"{number}.json" for number in range(100)]
+    for number, file in enumerate(backlog):
+        file.write_text(add(number, 1))
+    full = BrokerMember(tmp_path / "a", [broker])
+    full.settings["LINESIDE__JOBS__COUNT_MAX"] = "3"
+    with full:
+        full.wait_until(lambda: "full" in (full.broker("sums")["error"] or "") and not claims(sums))
+        # Without its model, this one stores jobs and runs none.
+        with BrokerMember(tmp_path / "b", [broker], "weld", models=["color"]) as weld:
+            weld.wait_until(lambda: weld.stored() >= 32)
+            assert weld.stored() < 97, "the backlog stays in the folder"
+            (sums / "new.json").write_text(add(1000, 1))
+            shutil.copytree(tmp_path / "a/models/add", tmp_path / "add")
+            (tmp_path / "add").rename(tmp_path / "b/models/add")
+            weld.wait_until(lambda: all(map(judged, [*backlog, sums / "new.json"])) and not claims(sums))
+            name = b"new.json".hex()
+            later = f"SELECT count(*) FROM jobs WHERE seq > (SELECT seq FROM jobs WHERE webhook LIKE '% {name} %')"
+            assert weld.query_jobs(later)[0][0] > 0, "it was not the last"

@@ -1,142 +1,251 @@
-//! A folder, into which people, cameras and machines put files, and which has a result for each soon after.
+//! A folder into which people, cameras and machines put files, and which has a result for each soon after.
 //!
-//! It is looked through again and again: of what other machines write over NFS or SMB, the system tells nothing. `watch`
-//! decides which files are complete, `claims` which of several members does one, and `sight` asks both; `files` reads
-//! files and writes results.
+//! ```text
+//! events, scans ─► watch ─► claim, read, hash ─► job ─► result, if the file still has that hash
+//! ```
+//!
+//! | file | job |
+//! |---|---|
+//! | `events` | reports changes on a local disk at once; scans find those of other machines |
+//! | `watch` | decides which file is ready, and whose turn it is |
+//! | `completeness` | tells from its content whether a file can be moved |
+//! | `claims` | divides the files among members |
+//! | `source`, `files`, `results` | name files, read them, and write their results |
+//! | `report` | shows which files get no result |
+//! | `sight` | joins all these; the loops below call it on threads of their own |
 
 mod claims;
+mod completeness;
+mod events;
 mod files;
+mod report;
+mod results;
 mod sight;
+mod source;
 mod watch;
 
-use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use lineside_disk::FileWorker;
 use tokio::{
-    sync::mpsc::{self, Sender},
+    sync::{
+        Notify,
+        mpsc::{self, Sender},
+    },
     task::JoinSet,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
     BrokerConfig, Member,
     session::{Answer, Connection, Delivery, Link, Lost, Message, Verdict},
+    standing::Standing,
 };
-use claims::{BEAT, beat};
-use files::Source;
+use claims::BEAT;
 use sight::Sight;
+use source::Source;
+use watch::Lane;
 
-/// Shortest time between two looks into a folder.
-const LOOK: Duration = Duration::from_millis(500);
+/// Shortest time between two scans, unless an event asks for one.
+const SCAN_EVERY: Duration = Duration::from_millis(500);
 
-/// So many times as long as a look took nobody looks: one into a folder with 100,000 files on another machine takes seconds.
+/// Shortest time between two checks of the files that were just moved.
+const RECALL_EVERY: Duration = Duration::from_millis(50);
+
+/// Polling rests so many times as long as it took: a scan of 100,000 files on another machine takes seconds.
 const REST: u32 = 10;
 
-/// What works on the disk for one folder as long as its member lives: a drive that hangs holds these threads alone, however
-/// often it is connected again.
-#[derive(Debug, Default)]
+/// The priority of a file that overtakes a backlog: behind every request that names one, ahead of all others.
+const EXPRESS_PRIORITY: u8 = u8::MAX;
+
+/// The threads for one folder, as long as its member lives: a drive that hangs holds these alone, however often it is
+/// connected again. Each kind of work has its own, so that a long scan or a large file delays no other.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Workers {
-    results: FileWorker,
-    /// Not the one for results: a long folder holds up none.
+    events: FileWorker,
+    scans: FileWorker,
     requests: FileWorker,
+    results: FileWorker,
+    recalls: FileWorker,
 }
 
 /// The files of one folder.
-pub(crate) struct Folder {
-    config: BrokerConfig,
-    files: FileWorker,
+#[derive(Clone)]
+pub(crate) struct Folder(Arc<Shared>);
+
+struct Shared {
+    sight: Sight,
+    workers: Workers,
+    /// A file may have become ready, or a lane may have room.
+    may_take: Notify,
+    needs_scan: Notify,
+    has_moved: Notify,
 }
 
-impl Folder {
-    /// Finds the folder.
-    async fn find(&self) -> Result<(), Lost> {
-        let directory = self.config.directory().to_owned();
-        let find = move || std::fs::read_dir(&directory).map(drop).map_err(|error| error.to_string());
-        self.files.run(find).await.map_err(|error| Lost(error.to_string()))
-    }
+/// A file on its way to the job store.
+pub(crate) struct Receipt {
+    source: Source,
+    lane: Lane,
 }
 
-/// Finds the folder, and looks for files.
+/// Finds the folder, and starts watching it.
 pub(crate) async fn connect(
     config: &BrokerConfig,
     member: &Member,
+    standing: &Arc<Standing>,
     workers: &Workers,
     bytes_max: usize,
 ) -> Result<Connection<Folder>, Lost> {
-    let folder = Folder { config: config.clone(), files: workers.results.clone() };
-    folder.find().await?;
-    let (found, messages) = mpsc::channel(1);
-    let mut reader = JoinSet::new();
     // Two members may have one name.
     let member = format!("{} {}", member.id, config.name);
-    let may_write = live(config.directory(), &workers.results, &member).await;
+    let folder = Folder(Arc::new(Shared {
+        sight: Sight::new(config, member, Arc::clone(standing), bytes_max),
+        workers: workers.clone(),
+        may_take: Notify::new(),
+        needs_scan: Notify::new(),
+        has_moved: Notify::new(),
+    }));
+    folder.find().await?;
+    let may_write = folder.run(&workers.results, |sight, _| sight.beat()).await;
     may_write.map_err(|why| Lost(format!("its user must be able to write there: {why}")))?;
-    let sight = Sight::new(config, member.clone(), bytes_max, Instant::now().into_std());
-    reader.spawn(live_on(config.directory().into(), workers.results.clone(), member));
-    let files = workers.requests.clone();
-    reader.spawn(async {
-        let Err(lost) = read(sight, files, found).await;
+    let (found, messages) = mpsc::channel(1);
+    let (mut reader, watched) = (JoinSet::new(), folder.clone());
+    reader.spawn(async move {
+        let Err(lost) = tokio::select! {
+            ended = watched.beat() => ended,
+            ended = watched.listen() => ended,
+            ended = watched.scan() => ended,
+            ended = watched.take(found) => ended,
+            ended = watched.recall() => ended,
+        };
         lost
     });
     Ok(Connection { link: folder, messages, reader })
 }
 
-/// Says to the other members at this folder that this one lives.
-async fn live(directory: &Path, files: &FileWorker, member: &str) -> Result<(), Lost> {
-    let (directory, member) = (directory.to_owned(), member.to_owned());
-    let text = rand::random::<u64>().to_string();
-    let say = move || beat(&directory, &member, &text).map_err(|error| error.to_string());
-    files.run(say).await.map_err(lost)
-}
+impl Folder {
+    /// Runs work that blocks on the disk.
+    async fn run<T: Send + 'static>(
+        &self,
+        worker: &FileWorker,
+        work: impl FnOnce(&Sight, std::time::Instant) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Lost> {
+        let (shared, now) = (Arc::clone(&self.0), Instant::now().into_std());
+        worker.run(move || work(&shared.sight, now).map_err(|error| error.to_string())).await.map_err(lost)
+    }
 
-/// Says so for as long as it looks for files, also while it waits for room among the jobs.
-async fn live_on(directory: Arc<Path>, files: FileWorker, member: String) -> Lost {
-    loop {
-        sleep(BEAT).await;
-        if let Err(lost) = live(&directory, &files, &member).await {
-            return lost;
+    async fn find(&self) -> Result<(), Lost> {
+        self.run(&self.0.workers.results, |sight, _| std::fs::read_dir(sight.config.directory()).map(drop))
+            .await
+    }
+
+    /// Keeps this member's claims valid.
+    async fn beat(&self) -> Result<Infallible, Lost> {
+        loop {
+            sleep(BEAT).await;
+            self.run(&self.0.workers.results, |sight, _| sight.beat()).await?;
         }
     }
-}
 
-/// Looks for complete files, and reads them, until the folder is gone.
-async fn read(mut sight: Sight, files: FileWorker, found: Sender<Message<()>>) -> Result<Infallible, Lost> {
-    loop {
-        let began = Instant::now();
-        let look = move || {
-            let complete = sight.look(began.into_std()).map_err(|error| error.to_string())?;
-            Ok((sight, complete))
-        };
-        let complete;
-        (sight, complete) = files.run(look).await.map_err(lost)?;
-        let took = began.elapsed();
-        for file in complete {
-            let (source, now) = (file.clone(), Instant::now().into_std());
-            let take = move || {
-                let content = sight.take(&source, now);
-                Ok((sight, content))
+    async fn listen(&self) -> Result<Infallible, Lost> {
+        // The scans report why there are no events.
+        let Ok(events) = &self.0.sight.events else { return std::future::pending().await };
+        loop {
+            let batch = events.next().await.map_err(lost)?;
+            if batch.needs_scan {
+                self.0.needs_scan.notify_one();
+            }
+            if !batch.files.is_empty() {
+                let apply = move |sight: &Sight, now| {
+                    sight.apply(batch, now);
+                    Ok(())
+                };
+                self.run(&self.0.workers.events, apply).await?;
+                self.0.may_take.notify_one();
+            }
+        }
+    }
+
+    async fn scan(&self) -> Result<Infallible, Lost> {
+        loop {
+            let began = Instant::now();
+            self.run(&self.0.workers.scans, Sight::scan).await?;
+            self.0.may_take.notify_one();
+            let took = began.elapsed();
+            // Events that keep asking for scans must not take a whole core.
+            sleep(took).await;
+            let _is_due = timeout(SCAN_EVERY.max(took * REST), self.0.needs_scan.notified()).await;
+        }
+    }
+
+    /// Reads the files whose turn it is.
+    async fn take(&self, found: Sender<Message<Receipt>>) -> Result<Infallible, Lost> {
+        loop {
+            // No file is claimed that would only wait here.
+            let room = found.reserve().await.map_err(lost)?;
+            let next = lock(&self.0.sight.watch).next(Instant::now().into_std());
+            let Some(file) = next else {
+                self.0.may_take.notified().await;
+                continue;
             };
-            let content;
-            (sight, content) = files.run(take).await.map_err(lost)?;
-            let Some(content) = content else { continue };
-            let to = file.to_text();
-            let id = Some(to.clone().into_bytes());
-            let message = Message { content, receipt: (), id, reply_to: Some(to), expires_in: None };
-            found.send(message).await.map_err(|_| lost("nobody reads any more"))?;
+            let lane = file.lane;
+            let taken =
+                self.run(&self.0.workers.requests, move |sight, now| Ok(sight.take(&file, now))).await?;
+            let Some((source, content)) = taken else { continue };
+            let to = source.to_text();
+            let (id, receipt) = (Some(to.clone().into_bytes()), Receipt { source, lane });
+            room.send(Message { content, receipt, id, reply_to: Some(to), expires_in: None });
         }
-        sleep(LOOK.max(took * REST)).await;
     }
-}
 
-fn lost(error: impl std::fmt::Display) -> Lost {
-    Lost(error.to_string())
+    /// Polls the files that were just moved: neither a scan nor an event covers `done` and `failed`.
+    async fn recall(&self) -> Result<Infallible, Lost> {
+        loop {
+            let is_idle = lock(&self.0.sight.followed).is_empty();
+            if is_idle {
+                self.0.has_moved.notified().await;
+                continue;
+            }
+            let began = Instant::now();
+            let recall = |sight: &Sight, now| {
+                sight.recall(now);
+                Ok(())
+            };
+            self.run(&self.0.workers.recalls, recall).await?;
+            sleep(RECALL_EVERY.max(began.elapsed() * REST)).await;
+        }
+    }
 }
 
 impl Link for Folder {
-    type Receipt = ();
+    type Receipt = Receipt;
 
-    /// A file is done with when its result is there.
-    async fn acknowledge(&self, (): (), _verdict: Verdict) -> Result<(), Lost> {
+    const CAN_REQUEUE: bool = true;
+
+    fn priority(receipt: &Receipt) -> u8 {
+        if receipt.lane == Lane::Express { EXPRESS_PRIORITY } else { 0 }
+    }
+
+    async fn acknowledge(&self, receipt: Receipt, verdict: Verdict) -> Result<(), Lost> {
+        // Any other file stays claimed until it has its result.
+        if verdict != Verdict::Requeue {
+            return Ok(());
+        }
+        let give_back = move |sight: &Sight, now| {
+            sight.give_back(&receipt.source, now);
+            Ok(())
+        };
+        self.run(&self.0.workers.requests, give_back).await
+    }
+
+    async fn set_paused(&self, is_paused: bool) -> Result<(), Lost> {
+        lock(&self.0.sight.watch).is_paused = is_paused;
+        self.0.may_take.notify_one();
         Ok(())
     }
 
@@ -144,14 +253,22 @@ impl Link for Folder {
         let Some(source) = Source::from_text(to) else {
             return Ok(Delivery::Impossible(format!("{to:?} names no file")));
         };
-        let directory = self.config.directory().to_owned();
-        let finished = self.config.finished;
         let answer = answer.clone();
-        let write =
-            move || files::finish(&directory, finished, &source, &answer).map_err(|error| error.to_string());
-        let Err(error) = self.files.run(write).await else { return Ok(Delivery::Confirmed) };
+        let finished =
+            self.run(&self.0.workers.results, move |sight, now| sight.finish(&source, &answer, now)).await;
+        self.0.may_take.notify_one();
+        self.0.has_moved.notify_one();
+        let Err(error) = finished else { return Ok(Delivery::Confirmed) };
         // One result that cannot be written says nothing of the others, as long as the folder is there.
         self.find().await?;
         Ok(Delivery::Later(format!("no result can be written: {error}")))
     }
+}
+
+fn lost(error: impl std::fmt::Display) -> Lost {
+    Lost(error.to_string())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,22 +4,32 @@
 //! make it, and the file itself stays where people see it. A member says that it lives by another file there, which it
 //! changes again and again. Where it no longer does, another one may follow with the claim `FILE.1`, and so on: the last one
 //! counts, so that two cannot follow at one time.
+//!
+//! A claim is released with its file's result.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     ffi::OsString,
     fs::{self, File},
     io::{self, Write as _},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
-use super::files::{Source, make, share};
+use super::{
+    files::{make, remove, share},
+    lock,
+    source::Source,
+};
 use crate::hash::hash;
 
 /// The folder of the claims, below the watched one.
 const PLACE: &str = ".processing";
+
+/// What names of files begin with that say who lives.
+const LIFE: &str = "member";
 
 /// How often a member says that it lives.
 pub(super) const BEAT: Duration = Duration::from_secs(5);
@@ -27,122 +37,153 @@ pub(super) const BEAT: Duration = Duration::from_secs(5);
 /// After so long without a sign, a member's files are another's. Too short is work done twice, too long is a wait.
 const DEAD_AFTER: Duration = Duration::from_secs(30);
 
+/// How often claims are looked for that a crash or an earlier version has left.
+const CLEAR_EVERY: Duration = Duration::from_secs(60);
+
 /// After so long without its file a claim is deleted: what a network drive tells of a folder may be a minute old.
 const CLEAR_AFTER: Duration = Duration::from_secs(300);
+
+/// Most claims that one scan deletes, so that it does not time out on a network drive.
+const CLEARED_MAX: usize = 5000;
 
 /// Longest text in a file of this folder.
 const TEXT_BYTES_MAX: u64 = 1024;
 
+/// What a member last said, and since when it has said nothing else. It is this clock alone that tells the time: those of
+/// other machines may be wrong.
+type Life = (Option<Vec<u8>>, Instant);
+
 /// The claims in one folder, as one member sees them.
 #[derive(Debug)]
 pub(super) struct Claims {
+    directory: PathBuf,
     place: PathBuf,
     member: String,
-    /// What members last said, and since when they have said nothing else. It is this clock alone that tells the time:
-    /// those of other machines may be wrong.
-    lives: HashMap<String, (Option<Vec<u8>>, Instant)>,
+    lives: Mutex<HashMap<String, Life>>,
+    leftovers: Mutex<Leftovers>,
+}
+
+#[derive(Debug, Default)]
+struct Leftovers {
+    clear_at: Option<Instant>,
     /// Claims without a file, and since when.
-    left: HashMap<OsString, Instant>,
+    orphans: HashMap<OsString, Instant>,
 }
 
 impl Claims {
     pub(super) fn new(directory: &Path, member: String) -> Self {
-        Self { place: directory.join(PLACE), member, lives: HashMap::new(), left: HashMap::new() }
+        let (directory, place) = (directory.to_owned(), directory.join(PLACE));
+        Self { directory, place, member, lives: Mutex::default(), leftovers: Mutex::default() }
     }
 
-    /// Claims a file. If it is another member's, gives the name of that one.
-    pub(super) fn take(&mut self, source: &Source, now: Instant) -> io::Result<Option<String>> {
-        let (mut number, mut last) = (0, None);
-        // Whoever makes a claim signs it a moment later. Until then it stands for a member of its own, which says nothing.
-        let unsigned = |number: u32| format!("{}.{number}", mark(source));
-        while let Some(holder) = lineside_disk::read(&self.place.join(unsigned(number)), TEXT_BYTES_MAX)? {
-            let is_signed = !holder.is_empty();
-            last = Some(if is_signed {
-                String::from_utf8_lossy(&holder).into_owned()
-            } else {
-                unsigned(number)
-            });
-            number += 1;
-        }
-        match last {
-            Some(holder) if holder == self.member => return Ok(None),
-            Some(holder) if !self.is_dead(&holder, now) => return Ok(Some(holder)),
+    /// Says that this member lives.
+    pub(super) fn beat(&self, text: &str) -> io::Result<()> {
+        make(&self.directory, Path::new(PLACE))?;
+        let path = self.life(&self.member);
+        fs::write(&path, text)?;
+        share(&path, fs::metadata(&self.place)?.mode() & 0o666);
+        Ok(())
+    }
+
+    /// Claims a file. `false`: it is another member's.
+    pub(super) fn take(&self, source: &Source, now: Instant) -> io::Result<bool> {
+        let mark = mark(source);
+        let (count, holder) = self.holder(&mark)?;
+        match holder {
+            Some(holder) if holder == self.member => return Ok(true),
+            Some(holder) if !self.is_dead(&holder, now) => return Ok(false),
             Some(_) | None => {}
         }
-        let path = self.place.join(unsigned(number));
+        let path = self.place.join(format!("{mark}.{count}"));
         match File::create_new(&path) {
             Ok(mut claim) => {
                 share(&path, fs::metadata(&self.place)?.mode() & 0o666);
-                claim.write_all(self.member.as_bytes()).map(|()| None)
+                // On a full disk, an unsigned claim would block the file for everybody.
+                claim.write_all(self.member.as_bytes()).inspect_err(|_| drop(remove(&path))).map(|()| true)
             }
             // Another one was quicker.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(Some(unsigned(number))),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    /// Which of these members have died.
-    pub(super) fn dead(&mut self, mut members: HashSet<String>, now: Instant) -> HashSet<String> {
-        members.retain(|member| self.is_dead(member, now));
-        members
+    /// Deletes this member's claim on a file, with those of the dead members before it.
+    pub(super) fn release(&self, source: &Source) {
+        let mark = mark(source);
+        let released = self.holder(&mark).and_then(|(count, holder)| {
+            let count = if holder.as_ref() == Some(&self.member) { count } else { 0 };
+            (0..count).try_for_each(|number| remove(&self.place.join(format!("{mark}.{number}"))))
+        });
+        if let Err(error) = released {
+            tracing::debug!(file = %source.name.display(), %error, "a claim stays until it is cleared");
+        }
     }
 
-    fn is_dead(&mut self, member: &str, now: Instant) -> bool {
-        let says = lineside_disk::read(&life(&self.place, member), TEXT_BYTES_MAX).ok().flatten();
-        let known = self.lives.entry(member.to_owned()).or_insert_with(|| (says.clone(), now));
+    /// From time to time, deletes the claims of files that are done or gone. `files` are all files, and whether each is done.
+    pub(super) fn clear(&self, files: impl Iterator<Item = (Source, bool)>, now: Instant) -> io::Result<()> {
+        let mut leftovers = lock(&self.leftovers);
+        if leftovers.clear_at.is_some_and(|at| now < at) {
+            return Ok(());
+        }
+        leftovers.clear_at = Some(now + CLEAR_EVERY);
+        let is_done: HashMap<_, _> = files.map(|(source, is_done)| (mark(&source), is_done)).collect();
+        let (mut orphans, mut obsolete) = (HashMap::new(), Vec::new());
+        for entry in fs::read_dir(&self.place)? {
+            let name = entry?.file_name();
+            let Some((mark, _)) = name.to_str().and_then(|name| name.split_once('.')) else { continue };
+            match is_done.get(mark) {
+                Some(true) => obsolete.push(name),
+                None if mark != LIFE => {
+                    let since = leftovers.orphans.get(&name).copied().unwrap_or(now);
+                    if now >= since + CLEAR_AFTER {
+                        obsolete.push(name.clone());
+                    }
+                    orphans.insert(name, since);
+                }
+                Some(false) | None => {}
+            }
+        }
+        leftovers.orphans = orphans;
+        let cleared = obsolete.iter().take(CLEARED_MAX).filter(|name| remove(&self.place.join(name)).is_ok());
+        if cleared.count() == CLEARED_MAX {
+            leftovers.clear_at = None;
+        }
+        Ok(())
+    }
+
+    /// How many claims a file has, and who made the last.
+    fn holder(&self, mark: &str) -> io::Result<(u32, Option<String>)> {
+        let (mut count, mut last) = (0, None);
+        loop {
+            let name = format!("{mark}.{count}");
+            let Some(holder) = lineside_disk::read(&self.place.join(&name), TEXT_BYTES_MAX)? else {
+                return Ok((count, last));
+            };
+            // Whoever makes a claim signs it a moment later. Until then it stands for a member of its own, which says nothing.
+            last = Some(if holder.is_empty() { name } else { String::from_utf8_lossy(&holder).into_owned() });
+            count += 1;
+        }
+    }
+
+    fn is_dead(&self, member: &str, now: Instant) -> bool {
+        let says = lineside_disk::read(&self.life(member), TEXT_BYTES_MAX).ok().flatten();
+        let mut lives = lock(&self.lives);
+        let known = lives.entry(member.to_owned()).or_insert_with(|| (says.clone(), now));
         if known.0 != says {
             *known = (says, now);
         }
         now.duration_since(known.1) >= DEAD_AFTER
     }
 
-    /// Deletes the claims of files that are gone; `there` are those that are not.
-    pub(super) fn clear<'a>(
-        &mut self,
-        there: impl Iterator<Item = &'a Source>,
-        now: Instant,
-    ) -> io::Result<()> {
-        let needed: HashSet<String> = there.map(mark).collect();
-        let mut left = HashMap::new();
-        for entry in fs::read_dir(&self.place)? {
-            let name = entry?.file_name();
-            let file = name.to_str().and_then(|name| name.split_once('.')).map(|(file, _)| file);
-            if file.is_none_or(|file| file == LIFE || needed.contains(file)) {
-                continue;
-            }
-            let since = self.left.get(&name).copied().unwrap_or(now);
-            if now.duration_since(since) < CLEAR_AFTER {
-                left.insert(name, since);
-            } else if let Err(error) = fs::remove_file(self.place.join(&name)) {
-                tracing::debug!(claim = %name.display(), %error, "a claim without a file stays");
-            }
-        }
-        self.left = left;
-        Ok(())
+    /// Names of members come out of files that others write.
+    fn life(&self, member: &str) -> PathBuf {
+        self.place.join(format!("{LIFE}.{:016x}", hash(member.as_bytes())))
     }
 }
 
-/// What names of files begin with that say who lives.
-const LIFE: &str = "member";
-
-/// Says that a member lives.
-pub(super) fn beat(directory: &Path, member: &str, text: &str) -> io::Result<()> {
-    let place = directory.join(PLACE);
-    make(&place, directory)?;
-    let path = life(&place, member);
-    fs::write(&path, text)?;
-    share(&path, fs::metadata(&place)?.mode() & 0o666);
-    Ok(())
-}
-
-/// Names of members come out of files that others write.
-fn life(place: &Path, member: &str) -> PathBuf {
-    place.join(format!("{LIFE}.{:016x}", hash(member.as_bytes())))
-}
-
-/// Tells a file, as it was, from all others.
+/// Names a file's claims, the same in all versions. A file is claimed before it is read, so its hash has no part in that.
 fn mark(source: &Source) -> String {
-    format!("{:016x}", hash(source.to_text().as_bytes()))
+    format!("{:016x}", hash(Source { sha256: None, ..source.clone() }.to_text().as_bytes()))
 }
 
 #[cfg(test)]
@@ -170,7 +211,7 @@ mod tests {
             self.now += time;
             self.beats += 1;
             for member in alive {
-                beat(self.place.path(), member, &self.beats.to_string()).unwrap();
+                self.member(member).beat(&self.beats.to_string()).unwrap();
             }
         }
 
@@ -183,73 +224,75 @@ mod tests {
     }
 
     fn file(name: &str) -> Source {
-        Source { name: name.into(), length: 7, modified: 100 }
+        Source { name: name.into(), length: 7, modified: 100, sha256: None }
     }
 
     #[test]
     fn one_member_has_a_file_and_keeps_it_over_a_restart() {
         let mut floor = Floor::new();
-        let (mut press, mut weld) = (floor.member("press"), floor.member("weld"));
+        let (press, weld) = (floor.member("press"), floor.member("weld"));
         floor.pass(Duration::ZERO, &["press", "weld"]);
-        assert_eq!(press.take(&file("a"), floor.now).unwrap(), None);
-        assert_eq!(weld.take(&file("a"), floor.now).unwrap().as_deref(), Some("press"));
-        assert_eq!(weld.take(&file("b"), floor.now).unwrap(), None);
+        assert!(press.take(&file("a"), floor.now).unwrap());
+        assert!(!weld.take(&file("a"), floor.now).unwrap());
+        assert!(weld.take(&file("b"), floor.now).unwrap());
         floor.pass(DEAD_AFTER * 2, &["press", "weld"]);
-        assert_eq!(weld.take(&file("a"), floor.now).unwrap().as_deref(), Some("press"), "it lives");
-        assert_eq!(floor.member("press").take(&file("a"), floor.now).unwrap(), None);
+        assert!(!weld.take(&file("a"), floor.now).unwrap(), "it lives");
+        assert!(floor.member("press").take(&file("a"), floor.now).unwrap());
         // One that was written anew under its name is another one.
         let anew = Source { modified: 200, ..file("a") };
-        assert_eq!(weld.take(&anew, floor.now).unwrap(), None);
+        assert!(weld.take(&anew, floor.now).unwrap());
     }
 
     #[test]
     fn the_files_of_a_dead_member_go_to_one_other() {
         let mut floor = Floor::new();
-        let (mut press, mut weld, mut saw) =
-            (floor.member("press"), floor.member("weld"), floor.member("saw"));
+        let (press, weld, saw) = (floor.member("press"), floor.member("weld"), floor.member("saw"));
         floor.pass(Duration::ZERO, &["press", "weld", "saw"]);
         press.take(&file("a"), floor.now).unwrap();
-        for member in [&mut weld, &mut saw] {
-            assert_eq!(member.take(&file("a"), floor.now).unwrap().as_deref(), Some("press"));
+        for member in [&weld, &saw] {
+            assert!(!member.take(&file("a"), floor.now).unwrap());
         }
         floor.pass(DEAD_AFTER, &["weld", "saw"]);
-        let holders = HashSet::from(["press".to_owned(), "saw".to_owned()]);
-        assert_eq!(weld.dead(holders, floor.now), HashSet::from(["press".to_owned()]));
-        assert_eq!(weld.take(&file("a"), floor.now).unwrap(), None);
-        assert_eq!(saw.take(&file("a"), floor.now).unwrap().as_deref(), Some("weld"));
+        assert!(weld.take(&file("a"), floor.now).unwrap());
+        assert!(!saw.take(&file("a"), floor.now).unwrap());
         // It comes back, and does not take it a second time.
         floor.pass(Duration::ZERO, &["press", "weld", "saw"]);
-        assert_eq!(press.take(&file("a"), floor.now).unwrap().as_deref(), Some("weld"));
+        assert!(!press.take(&file("a"), floor.now).unwrap());
+        press.release(&file("a"));
+        assert_eq!(floor.claims(), 2, "only the holder releases a file");
+        weld.release(&file("a"));
+        assert_eq!(floor.claims(), 0);
+        assert!(saw.take(&file("a"), floor.now).unwrap());
     }
 
     #[test]
     fn a_claim_that_nobody_has_signed_is_followed_by_another() {
         let mut floor = Floor::new();
-        let mut press = floor.member("press");
+        let press = floor.member("press");
         floor.pass(Duration::ZERO, &["press"]);
         for name in ["a", "b"] {
             let unsigned = format!("{}.0", mark(&file(name)));
             File::create_new(press.place.join(&unsigned)).unwrap();
-            assert_eq!(press.take(&file(name), floor.now).unwrap(), Some(unsigned));
+            assert!(!press.take(&file(name), floor.now).unwrap());
             floor.pass(DEAD_AFTER, &["press"]);
-            assert_eq!(press.take(&file(name), floor.now).unwrap(), None);
+            assert!(press.take(&file(name), floor.now).unwrap());
         }
     }
 
     #[test]
-    fn claims_go_some_time_after_their_files() {
+    fn claims_go_with_a_result_or_some_time_after_their_files() {
         let mut floor = Floor::new();
-        let mut press = floor.member("press");
+        let press = floor.member("press");
         floor.pass(Duration::ZERO, &["press"]);
-        for name in ["a", "b"] {
+        for name in ["a", "b", "c"] {
             press.take(&file(name), floor.now).unwrap();
         }
-        let there = [file("b")];
-        press.clear(there.iter(), floor.now).unwrap();
+        let there = [(file("b"), false), (file("c"), true)];
+        press.clear(there.iter().cloned(), floor.now).unwrap();
         assert_eq!(floor.claims(), 2);
         floor.pass(CLEAR_AFTER, &["press"]);
-        press.clear(there.iter(), floor.now).unwrap();
+        press.clear(there.iter().cloned(), floor.now).unwrap();
         assert_eq!(floor.claims(), 1);
-        assert_eq!(press.take(&file("b"), floor.now).unwrap(), None);
+        assert!(press.take(&file("b"), floor.now).unwrap());
     }
 }

@@ -1,203 +1,199 @@
-//! Reads the files of a folder, and writes results: whole or not at all, under names that nobody else uses.
+//! Lists and reads the files of a watched folder, without following links out of it.
 
 use std::{
+    collections::HashMap,
     ffi::{OsStr, OsString},
     fs::{self, File, Metadata, OpenOptions, Permissions},
-    io::{self, Read as _, Write as _},
-    os::unix::{
-        ffi::{OsStrExt as _, OsStringExt as _},
-        fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
-    },
-    path::Path,
-    time::{Duration, UNIX_EPOCH},
+    io::{self, Read as _},
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
 };
 
+use aws_lc_rs::digest;
+use bytes::Bytes;
 use rustix::fs::OFlags;
 
-use crate::{
-    Finished,
-    hash::hash,
-    hex::{from_hex, to_hex},
-    request::Content,
-    session::Answer,
-};
+use super::source::{Stamp, is_ignored};
+use crate::hex::to_hex;
 
-/// What the name of a result ends with.
-pub(super) const RESULT: &str = ".result.json";
+/// Where files go that have a result, and those that have an error.
+pub(super) const DONE: &str = "done";
+pub(super) const FAILED: &str = "failed";
 
-/// How every error begins.
-const ERROR: &[u8; 9] = b"{\"error\":";
+/// Most entries of a folder, results and subfolders included: each is checked in every scan.
+pub(super) const ENTRIES_MAX: usize = 500_000;
 
-/// Longest name of a file, in bytes.
-const NAME_MAX: usize = 255;
+/// Most levels of subfolders: enough for line, camera, year, month, day and hour.
+pub(super) const DEPTH_MAX: usize = 8;
 
-/// Files that a folder has at most: each is looked at again and again.
-const FILES_MAX: usize = 500_000;
+/// Largest file that is hashed although it is too large for a job: reading more could time out on a network drive.
+const HASHED_BYTES_MAX: u64 = 256 << 20;
 
-/// Files of one name and time that are told apart by a number.
-const NAMES_MAX: u32 = 1000;
-
-/// One file as it was, so that another one under its name is told apart.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Source {
-    pub(super) name: OsString,
-    pub(super) length: u64,
-    /// In seconds since 1970: of less, a network drive tells now one thing and now another.
-    pub(super) modified: u64,
+/// What a scan found.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    /// The regular files, results included.
+    pub(super) files: HashMap<OsString, Stamp>,
+    /// Subfolders that were not entered.
+    pub(super) subfolders: Vec<OsString>,
+    /// Links, which lead elsewhere, and pipes, which never end.
+    pub(super) special: Vec<OsString>,
+    /// Whether there were too many entries to list them all.
+    pub(super) is_truncated: bool,
 }
 
-impl Source {
-    fn of(name: OsString, metadata: &Metadata) -> Self {
-        let modified = u64::try_from(metadata.mtime()).unwrap_or_default();
-        Self { name, length: metadata.len(), modified }
-    }
-
-    /// As it is kept with a job. A name can have any bytes but two.
-    pub(super) fn to_text(&self) -> String {
-        format!("{} {} {}", self.length, self.modified, to_hex(self.name.as_bytes()))
-    }
-
-    pub(super) fn from_text(text: &str) -> Option<Self> {
-        let mut parts = text.split(' ');
-        let (length, modified) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        let name = from_hex(parts.next()?)?;
-        let is_name = !name.is_empty() && name != b"." && name != b".." && !name.contains(&b'/');
-        is_name.then(|| Self { name: OsString::from_vec(name), length, modified })
-    }
-
-    /// Whether this file has that name now; `None`: no file has.
-    fn is_at(&self, path: &Path) -> io::Result<Option<bool>> {
-        match fs::symlink_metadata(path) {
-            Ok(metadata) => Ok(Some(Self::of(self.name.clone(), &metadata) == *self)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-}
-
-/// The name of the result for a file.
-pub(super) fn result_name(name: &OsStr) -> OsString {
-    longer(name, RESULT)
-}
-
-/// A name with more behind it; of one that leaves no room for that, a part.
-fn longer(name: &OsStr, end: &str) -> OsString {
-    let name = name.as_bytes();
-    if name.len() + end.len() <= NAME_MAX {
-        return OsString::from_vec([name, end.as_bytes()].concat());
-    }
-    // Names that begin alike must not become one.
-    let mark = format!("~{:016x}{end}", hash(name));
-    let mut kept = NAME_MAX.saturating_sub(mark.len());
-    // Not within a character of UTF-8: some file systems refuse such a name.
-    while kept > 0 && name[kept] & 0xc0 == 0x80 {
-        kept -= 1;
-    }
-    OsString::from_vec([&name[..kept], mark.as_bytes()].concat())
-}
-
-/// The plain files of a folder: no links, which lead elsewhere, and no pipes, which never end.
-pub(super) fn list(directory: &Path) -> io::Result<Vec<Source>> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        if files.len() == FILES_MAX {
-            let text = format!("it has more than {FILES_MAX} files: move those that are done elsewhere");
-            return Err(io::Error::other(text));
-        }
-        match entry.metadata() {
-            Ok(metadata) if metadata.is_file() => files.push(Source::of(entry.file_name(), &metadata)),
-            Ok(_) => {}
-            // It was there a moment ago, or cannot be looked at: no reason to leave the others.
-            Err(_) => {}
-        }
-    }
-    Ok(files)
-}
-
-/// Reads a file as it stood still; `None` when it is gone, or changed: then the next look sees another file.
-pub(super) fn read(directory: &Path, source: &Source, bytes_max: usize) -> io::Result<Option<Content>> {
-    let Some(file) = open(&directory.join(&source.name))? else { return Ok(None) };
-    let is_same = |file: &File| {
-        let metadata = file.metadata()?;
-        Ok::<_, io::Error>(metadata.is_file() && Source::of(source.name.clone(), &metadata) == *source)
-    };
-    if !is_same(&file)? {
-        return Ok(None);
-    }
-    if source.length > bytes_max as u64 {
-        return Ok(Some(Content::TooLong { bytes: source.length, max: bytes_max }));
-    }
-    let mut bytes = Vec::with_capacity(usize::try_from(source.length).unwrap_or_default());
-    (&file).take(source.length.saturating_add(1)).read_to_end(&mut bytes)?;
-    // Somebody may have written while this one read.
-    let is_whole = bytes.len() as u64 == source.length && is_same(&file)?;
-    Ok(is_whole.then(|| Content::Whole(bytes.into())))
-}
-
-/// Writes the result of a file, and then puts the file where those go that are done. Done again, it leads to the same.
-pub(super) fn finish(
+/// Lists a folder down to `depth_max` levels of subfolders. `enter` is called before each is read.
+pub(super) fn list(
     directory: &Path,
-    finished: Finished,
-    source: &Source,
-    answer: &Answer,
-) -> io::Result<()> {
-    let from = directory.join(&source.name);
-    let is_there = source.is_at(&from)?;
-    match finished {
-        // Another one under its name has its own turn, and its own result.
-        Finished::Keep if is_there == Some(false) => Ok(()),
-        Finished::Keep => {
-            let result = directory.join(result_name(&source.name));
-            // The file has come again, after a restart or by a person, and has its answer since: an old error says nothing.
-            if !answer.is_good() && has_answer(&result, source)? {
-                Ok(())
+    depth_max: usize,
+    entries_max: usize,
+    mut enter: impl FnMut(&Path),
+) -> io::Result<Listing> {
+    let mut listing = Listing::default();
+    let mut folders = vec![(PathBuf::new(), 0)];
+    let mut count = 0;
+    while let Some((folder, depth)) = folders.pop() {
+        enter(&folder);
+        let entries = match fs::read_dir(directory.join(&folder)) {
+            Ok(entries) => entries,
+            Err(error) if depth == 0 => return Err(error),
+            Err(_) => {
+                listing.subfolders.push(folder.into());
+                continue;
+            }
+        };
+        for entry in entries {
+            let entry = entry?;
+            count += 1;
+            if count > entries_max {
+                return Ok(Listing { is_truncated: true, ..listing });
+            }
+            // It was there a moment ago: no reason to leave the others.
+            let Ok(metadata) = entry.metadata() else { continue };
+            let own_name = entry.file_name();
+            let name = folder.join(&own_name).into_os_string();
+            let is_output = own_name == DONE || own_name == FAILED;
+            if metadata.is_file() {
+                listing.files.insert(name, Stamp::of(&metadata));
+            } else if is_ignored(&name) || (depth == 0 && (is_output || own_name == "lost+found")) {
+                // Nobody expects results for these.
+            } else if !metadata.is_dir() {
+                listing.special.push(name);
+            } else if depth < depth_max && !is_output {
+                folders.push((name.into(), depth + 1));
             } else {
-                write(directory, &result, &answer.body, source)
+                listing.subfolders.push(name);
             }
         }
-        Finished::Move => {
-            let place = directory.join(if answer.is_good() { "done" } else { "failed" });
-            make(&place, directory)?;
-            let is_there = is_there == Some(true);
-            let name = free_name(&place, source, is_there)?;
-            write(directory, &place.join(result_name(&name)), &answer.body, source)?;
-            if is_there { fs::rename(from, place.join(name)) } else { Ok(()) }
+    }
+    Ok(listing)
+}
+
+/// Whether the subfolders in a name exist, and none is a link.
+pub(super) fn is_reachable(directory: &Path, name: &OsStr) -> io::Result<bool> {
+    for folder in Path::new(name).ancestors().skip(1).filter(|folder| !folder.as_os_str().is_empty()) {
+        if !metadata(&directory.join(folder))?.is_some_and(|metadata| metadata.is_dir()) {
+            return Ok(false);
         }
+    }
+    Ok(true)
+}
+
+/// The stamp of the regular file that has this name, if there is one.
+pub(super) fn stamp(directory: &Path, name: &OsStr) -> io::Result<Option<Stamp>> {
+    if !is_reachable(directory, name)? {
+        return Ok(None);
+    }
+    Ok(metadata(&directory.join(name))?.filter(Metadata::is_file).as_ref().map(Stamp::of))
+}
+
+fn metadata(path: &Path) -> io::Result<Option<Metadata>> {
+    match fs::symlink_metadata(path) {
+        Ok(metadata) => Ok(Some(metadata)),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Ok(None)
+        }
+        Err(error) => Err(error),
     }
 }
 
-/// Whether this is the result of the file, and no error.
-fn has_answer(result: &Path, source: &Source) -> io::Result<bool> {
-    let Some(mut file) = open(result)? else { return Ok(false) };
-    let modified = Source::of(OsString::new(), &file.metadata()?).modified;
-    let mut begins = [0; ERROR.len()];
-    let is_error = file.read_exact(&mut begins).is_ok() && begins == *ERROR;
-    Ok(modified == source.modified && !is_error)
+/// A file that did not change while it was read.
+#[derive(Debug)]
+pub(super) struct Snapshot {
+    pub(super) stamp: Stamp,
+    /// `None` if it is too large for a job.
+    pub(super) bytes: Option<Bytes>,
+    /// `None` if it is also too large to hash.
+    pub(super) sha256: Option<String>,
 }
 
-/// Opens a file, where there is one: it may have become a link or a pipe since somebody looked.
-fn open(path: &Path) -> io::Result<Option<File>> {
+/// Reads and hashes a file; `None` if it is gone or is being written.
+pub(super) fn read(directory: &Path, name: &OsStr, bytes_max: usize) -> io::Result<Option<Snapshot>> {
+    let Some((file, stamp)) = open(directory, name)? else { return Ok(None) };
+    let is_kept = stamp.length <= bytes_max as u64;
+    if !is_kept && stamp.length > HASHED_BYTES_MAX {
+        return Ok(Some(Snapshot { stamp, bytes: None, sha256: None }));
+    }
+    let mut sha256 = digest::Context::new(&digest::SHA256);
+    let chunk_bytes = if is_kept { stamp.length } else { 1 << 20 };
+    let mut chunk = Vec::with_capacity(usize::try_from(chunk_bytes).unwrap_or_default());
+    let mut length = 0;
+    while length < stamp.length {
+        chunk.clear();
+        if (&file).take(chunk_bytes).read_to_end(&mut chunk)? == 0 {
+            break;
+        }
+        sha256.update(&chunk);
+        length += chunk.len() as u64;
+    }
+    let is_whole = length == stamp.length
+        && (!is_kept || chunk.len() as u64 == length)
+        && Stamp::of(&file.metadata()?) == stamp;
+    let sha256 = Some(to_hex(sha256.finish().as_ref()));
+    Ok(is_whole.then(|| Snapshot { stamp, bytes: is_kept.then(|| chunk.into()), sha256 }))
+}
+
+/// Opens the regular file that has this name, if there is one.
+pub(super) fn open(directory: &Path, name: &OsStr) -> io::Result<Option<(File, Stamp)>> {
+    if stamp(directory, name)?.is_none() {
+        return Ok(None);
+    }
+    // It may have become a link or a pipe meanwhile.
     let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
-    match OpenOptions::new().read(true).custom_flags(flags).open(path) {
-        Ok(file) => Ok(Some(file)),
+    match OpenOptions::new().read(true).custom_flags(flags).open(directory.join(name)) {
+        Ok(file) => {
+            let metadata = file.metadata()?;
+            Ok(metadata.is_file().then(|| (file, Stamp::of(&metadata))))
+        }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// Makes a folder below the watched one, for the same people.
-pub(super) fn make(place: &Path, directory: &Path) -> io::Result<()> {
-    match fs::create_dir(place) {
-        Ok(()) => share(place, fs::metadata(directory)?.mode() & 0o777),
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        Err(_) => {}
+/// Removes a file, if it is there.
+pub(super) fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
-    // A link would lead files and results to where nobody looks for them.
-    if fs::symlink_metadata(place)?.is_dir() {
-        return Ok(());
+}
+
+/// Makes a subfolder and those above it, with the permissions of the watched folder.
+pub(super) fn make(directory: &Path, folder: &Path) -> io::Result<()> {
+    let mut place = directory.to_owned();
+    for part in folder {
+        place.push(part);
+        match fs::create_dir(&place) {
+            Ok(()) => share(&place, fs::metadata(directory)?.mode() & 0o777),
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            Err(_) => {}
+        }
+        // A link would lead files and results to where nobody looks for them.
+        if !fs::symlink_metadata(&place)?.is_dir() {
+            return Err(io::Error::other(format!("{} is not a folder", place.display())));
+        }
     }
-    Err(io::Error::other(format!("{} is not a folder", place.display())))
+    Ok(())
 }
 
 /// Gives a file or folder to those who have the watched folder: a service makes both for itself alone.
@@ -208,222 +204,45 @@ pub(super) fn share(path: &Path, mode: u32) {
     }
 }
 
-/// The file's name; if another one has that, with its time in it, and then with a number, too.
-///
-/// A file that is still to come (`is_there`) can have what it had before a crash between its result and itself.
-fn free_name(place: &Path, source: &Source, is_there: bool) -> io::Result<OsString> {
-    for number in 0..NAMES_MAX {
-        let name = name_with(source, number);
-        let is_free = match source.is_at(&place.join(&name))? {
-            Some(is_it) => is_it && !is_there,
-            None => {
-                let result = fs::symlink_metadata(place.join(result_name(&name)));
-                // A result has the time of its file.
-                result.map_or(true, |result| Source::of(OsString::new(), &result).modified == source.modified)
-            }
-        };
-        if is_free {
-            return Ok(name);
-        }
-    }
-    Err(io::Error::other(format!("{} has too many files of this name and time", place.display())))
-}
-
-fn name_with(source: &Source, number: u32) -> OsString {
-    let mark = match number {
-        0 => return source.name.clone(),
-        1 => source.modified.to_string(),
-        _ => format!("{}.{number}", source.modified),
-    };
-    let name = Path::new(&source.name);
-    let extension = name.extension().and_then(OsStr::to_str).filter(|extension| extension.len() <= 16);
-    let (stem, end) = match extension {
-        Some(extension) => (name.file_stem().unwrap_or_default(), format!(".{extension}")),
-        None => (name.as_os_str(), String::new()),
-    };
-    longer(stem, &format!(".{mark}{end}"))
-}
-
-/// Writes a result under a hidden name, and gives it its own when it is whole. It has the time of its file, which tells
-/// after a restart that this one is done.
-fn write(directory: &Path, to: &Path, body: &[u8], source: &Source) -> io::Result<()> {
-    // In the watched folder, whose group it may get, wherever it goes.
-    let hidden = directory.join(format!(".{:016x}.tmp", hash(to.as_os_str().as_bytes())));
-    let written = (|| {
-        // Of a process that ended while it wrote this result.
-        match fs::remove_file(&hidden) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = File::create_new(&hidden)?;
-        share(&hidden, fs::metadata(directory)?.mode() & 0o666);
-        file.write_all(body)?;
-        file.set_modified(UNIX_EPOCH + Duration::from_secs(source.modified))?;
-        file.sync_all()?;
-        fs::rename(&hidden, to)
-    })();
-    if written.is_err() {
-        // Nothing better is to be done about it.
-        drop(fs::remove_file(&hidden));
-    }
-    written
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn put(place: &Path, name: &OsStr, text: &str, modified: u64) -> Source {
-        let path = place.join(name);
-        fs::write(&path, text).unwrap();
-        let file = File::options().write(true).open(&path).unwrap();
-        file.set_modified(UNIX_EPOCH + Duration::from_secs(modified)).unwrap();
-        list(place).unwrap().into_iter().find(|file| file.name == name).unwrap()
-    }
-
-    fn answer(status: u16) -> Answer {
-        Answer { job: None, status, body: b"{}".as_slice().into() }
-    }
-
-    fn names(place: &Path) -> Vec<String> {
-        let mut names: Vec<_> =
-            list(place).unwrap().into_iter().map(|file| file.name.to_string_lossy().into_owned()).collect();
-        names.sort();
+    fn sorted<'a>(names: impl IntoIterator<Item = &'a OsString>) -> Vec<&'a str> {
+        let mut names: Vec<_> = names.into_iter().map(|name| name.to_str().unwrap()).collect();
+        names.sort_unstable();
         names
     }
 
     #[test]
-    fn a_file_is_known_again_by_a_text_whatever_its_name_is() {
-        let place = tempfile::tempdir().unwrap();
-        for name in
-            [&b"part 7 \"a\".png"[..], b"line\nbreak", b"\xff\xfe not UTF-8", "Prüfung №4 ✓.jpg".as_bytes()]
-        {
-            let source = put(place.path(), OsStr::from_bytes(name), "x", 7);
-            assert_eq!(Source::from_text(&source.to_text()), Some(source.clone()));
-            finish(place.path(), Finished::Keep, &source, &answer(200)).unwrap();
-            assert_eq!(fs::read(place.path().join(result_name(&source.name))).unwrap(), b"{}");
-        }
-        for wrong in ["", "1 2", "1 2 2e2e", "1 2 2f", "x 2 61", "1 2 6"] {
-            assert!(Source::from_text(wrong).is_none_or(|source| source.name != ".." && source.name != "/"));
-        }
-    }
-
-    #[test]
-    fn the_longest_names_have_results_of_their_own() {
-        let place = tempfile::tempdir().unwrap();
-        for end in ["a", "b"] {
-            let name = OsString::from(format!("{}{end}", "ü".repeat(127)));
-            let source = put(place.path(), &name, "x", 7);
-            finish(place.path(), Finished::Move, &source, &answer(200)).unwrap();
-        }
-        assert_eq!(names(&place.path().join("done")).len(), 4);
-    }
-
-    #[test]
-    fn files_that_are_done_move_and_take_no_other_ones_name() {
-        let place = tempfile::tempdir().unwrap();
-        let first = put(place.path(), OsStr::new("part.png"), "first", 100);
-        finish(place.path(), Finished::Move, &first, &answer(200)).unwrap();
-        let second = put(place.path(), OsStr::new("part.png"), "second", 200);
-        finish(place.path(), Finished::Move, &second, &answer(200)).unwrap();
-        // As after a crash between the two steps.
-        finish(place.path(), Finished::Move, &first, &answer(200)).unwrap();
-        let wrong = put(place.path(), OsStr::new("part.png"), "third", 300);
-        finish(place.path(), Finished::Move, &wrong, &answer(400)).unwrap();
-        let done = ["part.200.png", "part.200.png.result.json", "part.png", "part.png.result.json"];
-        assert_eq!(names(&place.path().join("done")), done);
-        assert_eq!(names(&place.path().join("failed")), ["part.png", "part.png.result.json"]);
-        assert_eq!(names(place.path()), [""; 0]);
-    }
-
-    #[test]
-    fn a_result_comes_late_for_a_file_that_was_replaced() {
-        let place = tempfile::tempdir().unwrap();
-        let first = put(place.path(), OsStr::new("part.png"), "first", 100);
-        let second = put(place.path(), OsStr::new("part.png"), "other", 200);
-        finish(place.path(), Finished::Keep, &first, &answer(200)).unwrap();
-        assert_eq!(names(place.path()), ["part.png"]);
-        finish(place.path(), Finished::Keep, &second, &answer(200)).unwrap();
-        let result = list(place.path()).unwrap().into_iter().find(|file| file.name != "part.png").unwrap();
-        assert_eq!(result.modified, 200, "after a restart it says which file is done");
-    }
-
-    #[test]
-    fn an_error_of_an_older_job_takes_no_answers_place() {
-        let place = tempfile::tempdir().unwrap();
-        let part = put(place.path(), OsStr::new("part.png"), "x", 7);
-        let result = || fs::read_to_string(place.path().join("part.png.result.json")).unwrap();
-        let told = |status, body: &'static str| {
-            let answer = Answer { job: None, status, body: body.as_bytes().into() };
-            finish(place.path(), Finished::Keep, &part, &answer).unwrap();
-            result()
-        };
-        assert_eq!(told(404, r#"{"error":"no model"}"#), r#"{"error":"no model"}"#);
-        assert_eq!(told(200, r#"{"verdict":"OK"}"#), r#"{"verdict":"OK"}"#);
-        assert_eq!(told(409, r#"{"error":"it was cancelled"}"#), r#"{"verdict":"OK"}"#);
-        assert_eq!(told(200, r#"{"verdict":"NOK"}"#), r#"{"verdict":"NOK"}"#);
-    }
-
-    #[test]
-    fn links_pipes_and_long_files_are_not_read() {
-        let place = tempfile::tempdir().unwrap();
-        put(place.path(), OsStr::new("part.png"), "12345", 1);
-        std::os::unix::fs::symlink("/etc/hostname", place.path().join("link.png")).unwrap();
-        assert_eq!(names(place.path()), ["part.png"]);
-        let part = list(place.path()).unwrap().remove(0);
-        let named = |name: &str| Source { name: name.into(), ..part.clone() };
-        read(place.path(), &named("link.png"), 9).unwrap_err();
-        assert!(read(place.path(), &named("gone.png"), 9).unwrap().is_none());
-        assert!(matches!(read(place.path(), &part, 4).unwrap(), Some(Content::TooLong { bytes: 5, max: 4 })));
-        assert!(matches!(read(place.path(), &part, 5).unwrap(), Some(Content::Whole(_))));
-        // Its writer went on.
-        put(place.path(), OsStr::new("part.png"), "123456789", 1);
-        assert!(read(place.path(), &part, 9).unwrap().is_none());
-    }
-
-    #[test]
-    fn files_of_one_name_and_time_are_all_kept() {
-        let place = tempfile::tempdir().unwrap();
-        for text in ["one", "two", "three", "four"] {
-            let source = put(place.path(), OsStr::new("part.png"), text, 100);
-            finish(place.path(), Finished::Move, &source, &answer(200)).unwrap();
-        }
-        let done = place.path().join("done");
-        assert_eq!(names(&done).len(), 8);
-        let text = |name: &str| fs::read_to_string(done.join(name)).unwrap();
-        assert_eq!((text("part.png"), text("part.100.3.png")), ("one".to_owned(), "four".to_owned()));
-    }
-
-    #[test]
-    fn a_crash_between_a_result_and_its_file_leaves_no_second_result() {
-        let place = tempfile::tempdir().unwrap();
-        let source = put(place.path(), OsStr::new("part.png"), "first", 100);
-        finish(place.path(), Finished::Move, &source, &answer(200)).unwrap();
-        let done = place.path().join("done");
-        fs::rename(done.join("part.png"), place.path().join("part.png")).unwrap();
-        for _ in 0..2 {
-            finish(place.path(), Finished::Move, &source, &answer(200)).unwrap();
-            assert_eq!(names(&done), ["part.png", "part.png.result.json"]);
-        }
-        assert_eq!(names(place.path()), [""; 0]);
-    }
-
-    #[test]
-    fn whoever_has_the_folder_has_its_results() {
-        let place = tempfile::tempdir().unwrap();
-        fs::set_permissions(place.path(), Permissions::from_mode(0o775)).unwrap();
-        let source = put(place.path(), OsStr::new("part.png"), "first", 100);
-        finish(place.path(), Finished::Move, &source, &answer(200)).unwrap();
-        let mode = |name: &str| fs::metadata(place.path().join(name)).unwrap().mode() & 0o777;
-        assert_eq!((mode("done"), mode("done/part.png.result.json")), (0o775, 0o664));
-    }
-
-    #[test]
-    fn a_link_leads_no_file_out_of_the_folder() {
+    fn a_listing_stays_inside_its_limits_and_names_what_it_skips() {
         let (place, outside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        std::os::unix::fs::symlink(outside.path(), place.path().join("done")).unwrap();
-        let source = put(place.path(), OsStr::new("part.png"), "first", 100);
-        finish(place.path(), Finished::Move, &source, &answer(200)).unwrap_err();
-        assert_eq!((names(place.path()), names(outside.path())), (vec!["part.png".to_owned()], Vec::new()));
+        let place = place.path();
+        for name in ["x", "a/x", "a/b/x", "a/done/x", "done/x", "failed/x", ".hidden/x"] {
+            fs::create_dir_all(place.join(name).parent().unwrap()).unwrap();
+            fs::write(place.join(name), "1").unwrap();
+        }
+        fs::write(outside.path().join("x"), "1").unwrap();
+        std::os::unix::fs::symlink(outside.path(), place.join("link")).unwrap();
+
+        let flat = list(place, 0, 99, |_| {}).unwrap();
+        assert_eq!((sorted(flat.files.keys()), sorted(&flat.subfolders)), (vec!["x"], vec!["a"]));
+        let deep = list(place, 1, 99, |_| {}).unwrap();
+        assert_eq!(sorted(deep.files.keys()), ["a/x", "x"]);
+        assert_eq!((sorted(&deep.subfolders), sorted(&deep.special)), (vec!["a/b", "a/done"], vec!["link"]));
+        assert!(!deep.is_truncated && list(place, 1, 3, |_| {}).unwrap().is_truncated);
+        assert!(read(place, OsStr::new("link/x"), 9).unwrap().is_none());
+    }
+
+    #[test]
+    fn a_file_is_hashed_even_if_it_is_too_large_for_a_job() {
+        let place = tempfile::tempdir().unwrap();
+        fs::write(place.path().join("x"), "abc").unwrap();
+        // From FIPS 180-2.
+        let sha256 = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        for (bytes_max, bytes) in [(3, Some(&b"abc"[..])), (2, None)] {
+            let file = read(place.path(), OsStr::new("x"), bytes_max).unwrap().unwrap();
+            assert_eq!((file.bytes.as_deref(), file.sha256.as_deref()), (bytes, Some(sha256)));
+        }
     }
 }

@@ -1,77 +1,262 @@
-//! What one member sees of a folder: the files that it is to do. All of this waits for the disk.
+//! Carries out what `watch` decides for one folder. All methods block on the disk, and none holds the lock of `watch` then.
 
 use std::{
+    ffi::OsStr,
     io,
-    path::PathBuf,
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
 use super::{
     claims::Claims,
-    files::{self, Source},
-    watch::Watch,
+    completeness::Completeness,
+    events::{Batch, Events},
+    files::{self, DEPTH_MAX, ENTRIES_MAX, Listing},
+    lock, report,
+    results::{Moved, Outcome, Results},
+    source::{Freshness, Source, Stamp, is_ignored, result_name},
+    watch::{Candidate, Change, Watch, Writer},
 };
-use crate::{BrokerConfig, Finished, request::Content};
+use crate::{BrokerConfig, Finished, request::Content, session::Answer, standing::Standing};
 
-/// How often claims are looked for that have no file any more.
-const CLEAR: Duration = Duration::from_secs(60);
+/// When a file is retried that cannot be claimed or read.
+const RETRY_FAILED: Duration = Duration::from_secs(10);
 
-/// When a file is tried again that cannot be read.
-const READ_AGAIN: Duration = Duration::from_secs(60);
+/// When a file is checked again that another member has claimed.
+const RETRY_CLAIMED: Duration = Duration::from_secs(1);
 
-/// One folder, as it was seen last.
+/// How long a moved file is followed whose writer may not have finished.
+const FOLLOW_FOR: Duration = Duration::from_secs(3600);
+
+/// Most moved files that are followed: each is polled many times a second.
+const FOLLOWED_MAX: usize = 256;
+
+/// One folder, as one member sees it.
+#[derive(Debug)]
 pub(super) struct Sight {
-    broker: String,
-    directory: PathBuf,
-    watch: Watch,
-    claims: Claims,
-    clear_at: Instant,
+    pub(super) config: BrokerConfig,
+    pub(super) watch: Mutex<Watch>,
+    pub(super) claims: Claims,
+    pub(super) events: io::Result<Events>,
+    /// Files that were moved, and until when they are followed.
+    pub(super) followed: Mutex<Vec<(Instant, Moved)>>,
+    results: Results,
+    standing: Arc<Standing>,
     bytes_max: usize,
 }
 
+/// What came of a file's turn.
+enum Take {
+    Job(Source, Content),
+    Done,
+    Claimed,
+    NotBefore(Instant),
+}
+
 impl Sight {
-    pub(super) fn new(config: &BrokerConfig, member: String, bytes_max: usize, now: Instant) -> Self {
-        let directory = config.directory();
+    pub(super) fn new(
+        config: &BrokerConfig,
+        member: String,
+        standing: Arc<Standing>,
+        bytes_max: usize,
+    ) -> Self {
         Self {
-            broker: config.name.clone(),
-            directory: directory.to_owned(),
-            watch: Watch::new(config.settle, config.finished == Finished::Keep),
-            claims: Claims::new(directory, member),
-            clear_at: now + CLEAR,
+            config: config.clone(),
+            watch: Mutex::new(Watch::new(config.settle)),
+            results: Results::new(config.directory(), config.finished, bytes_max, &member),
+            claims: Claims::new(config.directory(), member),
+            events: Events::new(),
+            followed: Mutex::default(),
+            standing,
             bytes_max,
         }
     }
 
-    /// The files that are complete since the last look.
-    pub(super) fn look(&mut self, now: Instant) -> io::Result<Vec<Source>> {
-        let entries = files::list(&self.directory)?;
-        let dead = self.claims.dead(self.watch.others(), now);
-        let complete = self.watch.look(entries, &dead, now);
-        if self.clear_at <= now {
-            self.clear_at = now + CLEAR;
-            self.claims.clear(self.watch.files(), now)?;
-        }
-        Ok(complete)
+    /// Tells the other members that this one is alive.
+    pub(super) fn beat(&self) -> io::Result<()> {
+        let beaten = self.claims.beat(&rand::random::<u64>().to_string());
+        let is_full = |error: &io::Error| {
+            matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        };
+        let is_rejected = beaten.as_ref().is_err_and(is_full);
+        report::disk(&self.standing, self.config.directory(), is_rejected);
+        // Stale results must be removed from a full disk, too.
+        if is_rejected { Ok(()) } else { beaten }
     }
 
-    /// Reads a complete file, if it is this member's to do.
-    pub(super) fn take(&mut self, file: &Source, now: Instant) -> Option<Content> {
-        match self.claim_and_read(file, now) {
-            Ok(content) => content,
-            Err(error) => {
-                tracing::warn!(broker = self.broker, file = %file.name.display(), %error, "a file cannot be read");
-                self.watch.again(&file.name, now + READ_AGAIN);
-                None
+    /// Removes the results of files that have changed, and records the changes.
+    pub(super) fn apply(&self, batch: Batch, now: Instant) {
+        for (name, writer) in batch.files {
+            // The next scan finds a file that cannot be checked now.
+            let Ok(stamp) = files::stamp(self.config.directory(), &name) else { continue };
+            if let Some(stamp) = stamp {
+                self.invalidate(&name, stamp, writer.is_some());
+            }
+            lock(&self.watch).event(&name, stamp, writer, now);
+        }
+    }
+
+    /// Finds the changes that no event has reported.
+    pub(super) fn scan(&self, began: Instant) -> io::Result<()> {
+        let listing = self.list()?;
+        let inputs = listing.files.iter().filter(|(name, _)| !is_ignored(name)).map(|(name, stamp)| {
+            let result = listing.files.get(&result_name(name)).map(|result| Freshness::of(*result, *stamp));
+            (
+                name,
+                *stamp,
+                result,
+                self.config.finished == Finished::Keep && result == Some(Freshness::Current),
+            )
+        });
+        for (name, stamp, result, is_done) in inputs.clone() {
+            let change = lock(&self.watch).scanned(name, stamp, is_done, began);
+            // The listing may be older than the file and its result by now.
+            if change != Change::Unchanged
+                && result.is_some_and(|result| result != Freshness::Current)
+                && let Ok(Some(stamp)) = files::stamp(self.config.directory(), name)
+            {
+                self.invalidate(name, stamp, change == Change::Written);
             }
         }
+        let stuck = lock(&self.watch).end_scan(began);
+        report::scan(&self.standing, &self.config, &listing, &stuck);
+        let sources = inputs.map(|(name, stamp, _, is_done)| (Source::new(name, stamp, None), is_done));
+        if let Err(error) = self.claims.clear(sources, began) {
+            tracing::debug!(broker = self.config.name, %error, "obsolete claims stay");
+        }
+        Ok(())
     }
 
-    fn claim_and_read(&mut self, file: &Source, now: Instant) -> io::Result<Option<Content>> {
-        if let Some(other) = self.claims.take(file, now)? {
-            self.watch.leave(&file.name, other);
-            return Ok(None);
+    fn list(&self) -> io::Result<Listing> {
+        let directory = self.config.directory();
+        let depth_max = if self.config.recursive { DEPTH_MAX } else { 0 };
+        let mut unwatched = None;
+        let listing = files::list(directory, depth_max, ENTRIES_MAX, |folder| {
+            // Other errors concern the subfolder, and the listing reports those.
+            if let Ok(events) = &self.events
+                && let Err(error) = events.watch(directory, folder)
+                && error.kind() == io::ErrorKind::StorageFull
+            {
+                unwatched = Some(io::Error::other("there are too many watches"));
+            }
+        })?;
+        if let Ok(events) = &self.events {
+            events.end_scan();
         }
-        // There is none if somebody took it away, or writes again.
-        files::read(&self.directory, file, self.bytes_max)
+        report::events(&self.standing, self.events.as_ref().err().or(unwatched.as_ref()));
+        Ok(listing)
+    }
+
+    fn invalidate(&self, name: &OsStr, stamp: Stamp, is_written: bool) {
+        // It is retried, and reported, when the file is taken.
+        if let Err(error) = self.results.invalidate(name, stamp, is_written) {
+            tracing::debug!(broker = self.config.name, file = %name.display(), %error, "a stale result stays");
+        }
+    }
+
+    /// Claims and reads a file, if it needs a job from this member now.
+    pub(super) fn take(&self, file: &Candidate, now: Instant) -> Option<(Source, Content)> {
+        let claim = Source::new(&file.name, file.stamp, None);
+        let taken = match self.claims.take(&claim, now) {
+            Ok(true) => self.read(file, now),
+            Ok(false) => Ok(Take::Claimed),
+            Err(error) => Err(error),
+        };
+        if !matches!(taken, Ok(Take::Job(..) | Take::Claimed)) {
+            self.claims.release(&claim);
+        }
+        let mut watch = lock(&self.watch);
+        match taken {
+            Ok(Take::Job(source, content)) => {
+                watch.occupy(&file.name, source.to_text(), file.lane, now);
+                return Some((source, content));
+            }
+            Ok(Take::Done) => watch.resolve(&file.name),
+            Ok(Take::Claimed) => {
+                watch.resolve(&file.name);
+                watch.retry(&file.name, now + RETRY_CLAIMED, None);
+            }
+            Ok(Take::NotBefore(at)) => watch.retry(&file.name, at, None),
+            Err(error) => watch.retry(&file.name, now + RETRY_FAILED, Some(error.to_string())),
+        }
+        None
+    }
+
+    fn read(&self, candidate: &Candidate, now: Instant) -> io::Result<Take> {
+        let Candidate { name, stamp, changed_at, .. } = candidate;
+        let file = files::read(self.config.directory(), name, self.bytes_max)?;
+        let Some(file) = file.filter(|file| file.stamp == *stamp) else { return Ok(Take::NotBefore(now)) };
+        if self.results.verify(name, &file)? {
+            return Ok(Take::Done);
+        }
+        if self.config.finished == Finished::Move {
+            let wait = match file.bytes.as_deref().map_or(Completeness::Unknown, Completeness::of) {
+                Completeness::Complete => Duration::ZERO,
+                Completeness::Unknown => self.config.settle,
+                Completeness::Truncated => lock(&self.watch).pause_max(),
+            };
+            if now.saturating_duration_since(*changed_at) < wait {
+                return Ok(Take::NotBefore(*changed_at + wait));
+            }
+        }
+        let too_long = Content::TooLong { bytes: stamp.length, max: self.bytes_max };
+        Ok(Take::Job(Source::new(name, *stamp, file.sha256), file.bytes.map_or(too_long, Content::Whole)))
+    }
+
+    /// Gives up a file for which the job store has no room.
+    pub(super) fn give_back(&self, source: &Source, now: Instant) {
+        self.claims.release(source);
+        let mut watch = lock(&self.watch);
+        watch.vacate(&source.to_text());
+        watch.retry(&source.name, now, None);
+    }
+
+    /// Writes the result of a job.
+    pub(super) fn finish(&self, source: &Source, answer: &Answer, now: Instant) -> io::Result<()> {
+        let writer = {
+            let mut watch = lock(&self.watch);
+            // A result that cannot be written must not hold up other files.
+            watch.vacate(&source.to_text());
+            watch.writer(&source.name)
+        };
+        let outcome = self.results.finish(source, answer)?;
+        self.claims.release(source);
+        match outcome {
+            Outcome::Written => lock(&self.watch).resolve(&source.name),
+            // The bytes may have changed without an event or a new stamp.
+            Outcome::Superseded => lock(&self.watch).retry(&source.name, now + self.config.settle, None),
+            Outcome::Moved(moved) => {
+                let may_go_on =
+                    writer == Writer::Open || (writer == Writer::Unknown && !moved.looks_complete);
+                let mut watch = lock(&self.watch);
+                watch.resolve(&source.name);
+                // On a network drive, it may be moved back with the same stamp before a scan has missed it.
+                watch.retry(&source.name, now + self.config.settle, None);
+                drop(watch);
+                self.follow(now + if may_go_on { FOLLOW_FOR } else { self.config.settle }, moved);
+            }
+        }
+        Ok(())
+    }
+
+    fn follow(&self, until: Instant, moved: Moved) {
+        let mut followed = lock(&self.followed);
+        let at = followed.partition_point(|(other, _)| *other > until);
+        followed.insert(at, (until, moved));
+        followed.truncate(FOLLOWED_MAX);
+    }
+
+    /// Moves back the files whose writers went on after the move.
+    pub(super) fn recall(&self, now: Instant) {
+        let followed = std::mem::take(&mut *lock(&self.followed));
+        for (until, mut moved) in followed {
+            let is_unchanged = self.results.recall(&mut moved).unwrap_or_else(|error| {
+                tracing::debug!(broker = self.config.name, %error, "a moved file cannot be checked");
+                true
+            });
+            if is_unchanged && now < until {
+                self.follow(until, moved);
+            }
+        }
     }
 }

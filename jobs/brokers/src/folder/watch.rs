@@ -1,212 +1,275 @@
-//! Which files of a folder are complete. Pure.
+//! Which files of a folder are ready, and whose turn it is. Pure.
 //!
-//! Writers say nothing of an end, and a network drive hides it: a file is taken whose size and time stand still. One that
-//! changes nevertheless afterwards is another file, and is taken again.
+//! A file is ready when its writer closes or renames it. Where no event says so, as on a network drive, it is ready once its
+//! stamp has been stable for `settle`.
+//!
+//! Only a few files are jobs at a time, so that a backlog stays in the folder, where all members can reach it. The *regular*
+//! lane takes the oldest file. While it is full, the *express* lane takes the newest, ahead of the backlog.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap},
     ffi::{OsStr, OsString},
-    os::unix::ffi::OsStrExt as _,
     time::{Duration, Instant},
 };
 
-use super::files::{Source, result_name};
+use super::source::Stamp;
 
-/// What copying programs call a file that they have not finished, what editors leave, and what this one writes.
-const ENDS: [&str; 10] = [
-    ".tmp",
-    ".part",
-    ".partial",
-    ".filepart",
-    ".crdownload",
-    ".swp",
-    "~",
-    "thumbs.db",
-    "desktop.ini",
-    super::files::RESULT,
-];
+/// Most jobs in the regular lane: enough to keep a cluster's sessions busy, and to share flushes of the job store.
+const REGULAR_MAX: usize = 32;
 
-/// File systems tell times in steps of so many seconds at most.
-const TIME_STEP: u64 = 2;
+/// Most jobs in the express lane: a new file waits for all of them.
+const EXPRESS_MAX: usize = 4;
 
-/// What is known of a file.
+/// How long after `settle` a file counts as new. A backlog that arrives at once leaves the express lane after that.
+const NEW_FOR: Duration = Duration::from_secs(30);
+
+/// When a job frees its place without a response: another member may have taken it over.
+const PLACE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The multiple of `settle` for which a writer that has evidently not finished may pause.
+const PAUSE_SETTLES: u32 = 5;
+
+/// What events have said about a file's writer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Writer {
+    /// It has written, and has not closed the file.
+    Open,
+    /// It has closed the file, or renamed it into place.
+    Closed,
+    /// It is on another machine, or wrote while no events were received.
+    Unknown,
+}
+
+/// How a file gets its turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lane {
+    Regular,
+    Express,
+}
+
+/// A file whose turn it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Seen {
-    /// It may still be written: it is taken if it has not changed by then.
-    Until(Instant),
+pub(super) struct Candidate {
+    pub(super) name: OsString,
+    pub(super) stamp: Stamp,
+    pub(super) changed_at: Instant,
+    pub(super) lane: Lane,
+}
+
+/// How a scan found a file, compared with what was known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Unchanged,
+    /// It is new, or differs in a way that `chmod` also causes.
+    Possible,
+    Written,
+}
+
+/// The files that get no result as things are.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Stuck {
+    pub(super) empty: Vec<OsString>,
+    pub(super) unsettled: Vec<OsString>,
+    /// Each with its error.
+    pub(super) failing: Vec<OsString>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// Ready at the first scan from then on that finds it unchanged.
+    Waiting(Instant),
+    Ready,
+    /// It is being read, is a job, or has its result.
     Taken,
-    /// Another member has it.
-    With(String),
+}
+
+#[derive(Debug)]
+struct Entry {
+    stamp: Stamp,
+    state: State,
+    writer: Writer,
+    changed_at: Instant,
+    seen_at: Instant,
+    /// Its first change since it last had a result.
+    pending_since: Option<Instant>,
+    /// Why it could not be taken.
+    error: Option<String>,
+}
+
+/// Orders files by arrival.
+type Turn = (Instant, (i64, i64), OsString);
+
+impl Entry {
+    fn turn(&self, name: &OsStr) -> Turn {
+        (self.changed_at, self.stamp.changed, name.to_owned())
+    }
 }
 
 /// The files of a folder, as they were seen last.
 #[derive(Debug)]
 pub(super) struct Watch {
     settle: Duration,
-    /// Whether files stay, so that a result beside one says that it is done.
-    stay: bool,
-    files: HashMap<OsString, (Source, Seen)>,
+    files: HashMap<OsString, Entry>,
+    /// Exactly the files in [`State::Ready`].
+    ready: BTreeSet<Turn>,
+    /// The jobs without a response, by their reply address, and since when.
+    places: HashMap<String, (Lane, Instant)>,
+    /// While the job store is full, files are left to other members.
+    pub(super) is_paused: bool,
 }
 
 impl Watch {
-    pub(super) fn new(settle: Duration, stay: bool) -> Self {
-        Self { settle, stay, files: HashMap::new() }
+    pub(super) fn new(settle: Duration) -> Self {
+        Self {
+            settle,
+            files: HashMap::new(),
+            ready: BTreeSet::new(),
+            places: HashMap::new(),
+            is_paused: false,
+        }
     }
 
-    /// Gives the files that are complete since the last look, and those of members that died, the oldest first.
-    pub(super) fn look(&mut self, entries: Vec<Source>, dead: &HashSet<String>, now: Instant) -> Vec<Source> {
-        let times: HashMap<_, _> = entries.iter().map(|entry| (entry.name.clone(), entry.modified)).collect();
-        let mut before = std::mem::take(&mut self.files);
-        let mut complete = Vec::new();
-        for entry in entries {
-            if is_ignored(&entry.name) || entry.length == 0 {
-                continue;
+    /// How long a writer that has evidently not finished may pause before its file is taken anyway. Some never close theirs.
+    pub(super) fn pause_max(&self) -> Duration {
+        self.settle * PAUSE_SETTLES
+    }
+
+    /// Records an event. `stamp` is `None` if the file is gone, and `writer` if only its metadata changed.
+    pub(super) fn event(&mut self, name: &OsStr, stamp: Option<Stamp>, writer: Option<Writer>, now: Instant) {
+        let Some(stamp) = stamp else { return drop(self.remove(name)) };
+        // Copying tools set a file's time after they close it, and a scan may have seen that first.
+        let is_news = |entry: &&Entry| entry.stamp != stamp || matches!(entry.state, State::Waiting(_));
+        if let Some(writer) = writer.or(self.files.get(name).filter(is_news).map(|entry| entry.writer)) {
+            self.change(name, stamp, writer, now);
+        }
+    }
+
+    /// Records a file of the scan that began at `began`. `is_done` says that its result is current.
+    pub(super) fn scanned(&mut self, name: &OsStr, stamp: Stamp, is_done: bool, began: Instant) -> Change {
+        let Some(entry) = self.files.get_mut(name) else {
+            let entry = self.change(name, stamp, Writer::Unknown, began);
+            if is_done {
+                (entry.state, entry.pending_since) = (State::Taken, None);
             }
-            let result = || times.get(&result_name(&entry.name)).copied();
-            let is_done = || self.stay && result().is_some_and(|at| at.abs_diff(entry.modified) < TIME_STEP);
-            let seen = match before.remove(&entry.name) {
-                Some((before, Seen::Until(at))) if before == entry && at <= now => {
-                    complete.push(entry.clone());
-                    Seen::Taken
-                }
-                Some((before, Seen::With(member))) if before == entry && dead.contains(&member) => {
-                    // What it has done before is done.
-                    if !is_done() {
-                        complete.push(entry.clone());
-                    }
-                    Seen::Taken
-                }
-                Some((before, seen)) if before == entry => seen,
-                // Only at the first look: a result that is here now may be that of the file before.
-                None if is_done() => Seen::Taken,
-                _ => Seen::Until(now + self.settle),
-            };
-            self.files.insert(entry.name.clone(), (entry, seen));
-        }
-        complete.sort_by_key(|source| source.modified);
-        complete
-    }
-
-    /// Has a file taken again, if it is still there then.
-    pub(super) fn again(&mut self, name: &OsStr, at: Instant) {
-        if let Some((_, seen)) = self.files.get_mut(name) {
-            *seen = Seen::Until(at);
-        }
-    }
-
-    /// Leaves a file to another member, as long as that one lives.
-    pub(super) fn leave(&mut self, name: &OsStr, member: String) {
-        if let Some((_, seen)) = self.files.get_mut(name) {
-            *seen = Seen::With(member);
-        }
-    }
-
-    /// Those who have files here.
-    pub(super) fn others(&self) -> HashSet<String> {
-        let with = |(_, seen): &(Source, Seen)| match seen {
-            Seen::With(member) => Some(member.clone()),
-            Seen::Until(_) | Seen::Taken => None,
+            return Change::Possible;
         };
-        self.files.values().filter_map(with).collect()
+        // An event has told more since.
+        if entry.seen_at > began {
+            return Change::Unchanged;
+        }
+        if entry.stamp != stamp {
+            let is_written = (entry.stamp.length, entry.stamp.modified) != (stamp.length, stamp.modified);
+            let writer = entry.writer;
+            // Whoever closed it earlier may not be the one who writes now.
+            let current = if writer == Writer::Open { Writer::Open } else { Writer::Unknown };
+            self.change(name, stamp, current, began).writer = writer;
+            return if is_written { Change::Written } else { Change::Possible };
+        }
+        entry.seen_at = began;
+        if stamp.length > 0 && matches!(entry.state, State::Waiting(at) if at <= began) {
+            entry.state = State::Ready;
+            self.ready.insert(entry.turn(name));
+        }
+        Change::Unchanged
     }
 
-    /// The files that were there at the last look.
-    pub(super) fn files(&self) -> impl Iterator<Item = &Source> {
-        self.files.values().map(|(file, _)| file)
+    /// Forgets the files that the scan did not find, and says which of the others need attention.
+    pub(super) fn end_scan(&mut self, began: Instant) -> Stuck {
+        let (mut stuck, pause_max) = (Stuck::default(), self.pause_max());
+        self.files.retain(|name, entry| {
+            if entry.seen_at < began {
+                self.ready.remove(&entry.turn(name));
+                return false;
+            }
+            let stable_for = began.saturating_duration_since(entry.changed_at);
+            let is_overdue = |since| entry.changed_at.saturating_duration_since(since) >= pause_max;
+            if let Some(error) = &entry.error {
+                stuck.failing.push(format!("{} ({error})", name.display()).into());
+            } else if entry.stamp.length == 0 && stable_for >= self.settle {
+                stuck.empty.push(name.clone());
+            } else if stable_for < pause_max && entry.pending_since.is_some_and(is_overdue) {
+                stuck.unsettled.push(name.clone());
+            }
+            true
+        });
+        stuck
     }
-}
 
-fn is_ignored(name: &OsStr) -> bool {
-    let name = name.as_bytes();
-    name.starts_with(b".") || ENDS.iter().any(|end| name.to_ascii_lowercase().ends_with(end.as_bytes()))
+    /// Takes the file whose turn it is, if its lane has room.
+    pub(super) fn next(&mut self, now: Instant) -> Option<Candidate> {
+        self.places.retain(|_, (_, since)| now < *since + PLACE_TIMEOUT);
+        let count = |lane| self.places.values().filter(|place| place.0 == lane).count();
+        let is_new = |turn: &Turn| now < turn.0 + self.settle + NEW_FOR;
+        let (lane, (changed_at, _, name)) = if self.is_paused {
+            return None;
+        } else if count(Lane::Regular) < REGULAR_MAX {
+            (Lane::Regular, self.ready.pop_first()?)
+        } else if count(Lane::Express) < EXPRESS_MAX && self.ready.last().is_some_and(is_new) {
+            (Lane::Express, self.ready.pop_last()?)
+        } else {
+            return None;
+        };
+        let entry = self.files.get_mut(&name)?;
+        entry.state = State::Taken;
+        Some(Candidate { name, stamp: entry.stamp, changed_at, lane })
+    }
+
+    /// Records that a file is on its way to the job store.
+    pub(super) fn occupy(&mut self, name: &OsStr, address: String, lane: Lane, now: Instant) {
+        self.places.insert(address, (lane, now));
+        if let Some(entry) = self.files.get_mut(name) {
+            entry.error = None;
+        }
+    }
+
+    /// Records that a job has ended, or was never stored.
+    pub(super) fn vacate(&mut self, address: &str) {
+        self.places.remove(address);
+    }
+
+    /// Records that a file has a result, or is another member's concern.
+    pub(super) fn resolve(&mut self, name: &OsStr) {
+        if let Some(entry) = self.files.get_mut(name) {
+            (entry.pending_since, entry.error) = (None, None);
+        }
+    }
+
+    /// Has a file taken again later, unless it has changed and has a new turn already.
+    pub(super) fn retry(&mut self, name: &OsStr, at: Instant, error: Option<String>) {
+        if let Some(entry) = self.files.get_mut(name).filter(|entry| entry.state == State::Taken) {
+            (entry.state, entry.error) = (State::Waiting(at), error);
+        }
+    }
+
+    pub(super) fn writer(&self, name: &OsStr) -> Writer {
+        self.files.get(name).map_or(Writer::Unknown, |entry| entry.writer)
+    }
+
+    fn change(&mut self, name: &OsStr, stamp: Stamp, writer: Writer, now: Instant) -> &mut Entry {
+        let before = self.remove(name);
+        // An event can be older than the scan that has just found its file.
+        let seen_at = before.as_ref().map_or(now, |before| before.seen_at.max(now));
+        // A file that has been stable for long waited for its turn, not for its writer.
+        let before = before.filter(|before| now < before.changed_at + self.pause_max());
+        let pending_since = before.and_then(|before| before.pending_since).or(Some(now));
+        let state = match writer {
+            Writer::Closed if stamp.length > 0 => State::Ready,
+            Writer::Open => State::Waiting(now + self.pause_max()),
+            Writer::Closed | Writer::Unknown => State::Waiting(now + self.settle),
+        };
+        let entry = Entry { stamp, state, writer, changed_at: now, seen_at, pending_since, error: None };
+        if state == State::Ready {
+            self.ready.insert(entry.turn(name));
+        }
+        self.files.entry(name.to_owned()).or_insert(entry)
+    }
+
+    fn remove(&mut self, name: &OsStr) -> Option<Entry> {
+        let entry = self.files.remove(name)?;
+        self.ready.remove(&entry.turn(name));
+        Some(entry)
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SETTLE: Duration = Duration::from_secs(2);
-
-    fn file(name: &str, length: u64, seconds: u64) -> Source {
-        Source { name: name.into(), length, modified: seconds }
-    }
-
-    /// A folder that stays as it is while time passes.
-    struct Shelf {
-        watch: Watch,
-        dead: HashSet<String>,
-        now: Instant,
-    }
-
-    impl Shelf {
-        #[expect(clippy::disallowed_methods, reason = "a test begins somewhere")]
-        fn new(stay: bool) -> Self {
-            Self { watch: Watch::new(SETTLE, stay), dead: HashSet::new(), now: Instant::now() }
-        }
-
-        fn look(&mut self, entries: &[Source]) -> Vec<String> {
-            self.now += Duration::from_secs(1);
-            let complete = self.watch.look(entries.to_vec(), &self.dead, self.now);
-            complete.iter().map(|file| file.name.to_string_lossy().into_owned()).collect()
-        }
-
-        fn looks(&mut self, times: usize, entries: &[Source]) -> Vec<String> {
-            (0..times).flat_map(|_| self.look(entries)).collect()
-        }
-    }
-
-    #[test]
-    fn a_file_is_taken_once_it_stands_still() {
-        let mut shelf = Shelf::new(true);
-        for length in 1..5 {
-            assert_eq!(shelf.look(&[file("part.png", length, length)]), [""; 0]);
-        }
-        assert_eq!(shelf.looks(9, &[file("part.png", 4, 4)]), ["part.png"]);
-        assert_eq!(shelf.looks(9, &[file("part.png", 4, 60)]), ["part.png"], "another one under its name");
-    }
-
-    #[test]
-    fn a_result_says_that_its_file_is_done_and_no_other() {
-        let mut shelf = Shelf::new(true);
-        let result = file("part.png.result.json", 9, 4);
-        assert_eq!(shelf.looks(9, &[file("part.png", 4, 4), result.clone()]), [""; 0]);
-        assert_eq!(shelf.looks(9, &[file("part.png", 4, 60), result.clone()]), ["part.png"]);
-        let mut moves = Shelf::new(false);
-        assert_eq!(moves.looks(9, &[file("part.png", 4, 4), result]), ["part.png"]);
-    }
-
-    #[test]
-    fn what_others_have_not_finished_is_left_alone() {
-        let names = [".part.png", "part.png.TMP", "part.png.filepart", "part.png~", "x.crdownload"];
-        let entries: Vec<_> = names.iter().map(|name| file(name, 1, 1)).collect();
-        let mut shelf = Shelf::new(true);
-        assert_eq!(shelf.looks(9, &entries), [""; 0]);
-        assert_eq!(shelf.looks(9, &[file("empty.png", 0, 1)]), [""; 0]);
-    }
-
-    #[test]
-    fn a_file_of_another_member_is_taken_when_that_one_dies() {
-        let mut shelf = Shelf::new(true);
-        let entries = [file("done.png", 4, 4), file("open.png", 4, 8)];
-        assert_eq!(shelf.looks(4, &entries), ["done.png", "open.png"]);
-        for name in ["done.png", "open.png"] {
-            shelf.watch.leave(OsStr::new(name), "weld".to_owned());
-        }
-        assert_eq!(shelf.looks(9, &entries), [""; 0]);
-        shelf.dead = shelf.watch.others();
-        let [done, open] = entries;
-        let entries = [done, open, file("done.png.result.json", 9, 4)];
-        assert_eq!(shelf.looks(9, &entries), ["open.png"]);
-    }
-
-    #[test]
-    fn a_file_that_could_not_be_read_is_tried_again_later() {
-        let mut shelf = Shelf::new(true);
-        let entries = [file("part.png", 4, 4)];
-        assert_eq!(shelf.looks(4, &entries), ["part.png"]);
-        let later = shelf.now + Duration::from_secs(5);
-        shelf.watch.again(OsStr::new("part.png"), later);
-        assert_eq!(shelf.looks(4, &entries), [""; 0]);
-        assert_eq!(shelf.looks(4, &entries), ["part.png"]);
-    }
-}
+mod tests;
