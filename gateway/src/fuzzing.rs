@@ -37,6 +37,11 @@ pub fn responses(bytes: &[u8]) {
     drop(ResponsesRequest::parse(bytes));
 }
 
+/// The input file of a batch.
+pub fn batch_file(bytes: &[u8]) {
+    drop(lineside_gateway_jobs::batch_file::read(bytes, |_| Ok(())));
+}
+
 /// A body of `POST /v1/chat/completions` or `/v1/completions`.
 pub fn completions(bytes: &[u8]) {
     let body = repair_surrogates(Bytes::copy_from_slice(bytes));

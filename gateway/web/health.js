@@ -29,7 +29,7 @@ const INTENDED = ["cordon", "unloaded", "sharing", "isolation"];
 const PASSING = ["loading", "trust"];
 
 /** @param {import("./live.js").Diagnostic} diagnostic @returns {Level} */
-const levelOf = ({ severity, about }) => (severity === "problem" && !PASSING.includes(about) ? "bad" : "warn");
+export const levelOf = ({ severity, about }) => (severity === "problem" && !PASSING.includes(about) ? "bad" : "warn");
 
 /** @param {import("./live.js").Diagnostic} diagnostic */
 const needsAttention = ({ severity, about }) => severity === "problem" || !INTENDED.includes(about);
@@ -143,11 +143,13 @@ export function findings(news, { t, time, until, share }, now) {
 }
 
 /** @param {import("./live.js").Diagnostic} diagnostic @param {import("./en.js").Texts} t */
-function heading({ about, member, model }, t) {
+export function heading({ about, member, model }, t) {
   if (model && about === "requests") return t.modelRejects(model);
   if (model && about === "versions") return t.versionsDiffer(model);
   if (model && about === "loading") return `${model}: ${t.loading}`;
   if (about === "upstreams" || about === "budgets") return t.upstreamTrouble;
+  if (about === "brokers") return t.brokerTrouble;
+  if (about === "webhooks") return t.webhookTrouble;
   const name = model ?? member;
   return name ? t.memberTrouble(name) : t.degraded;
 }

@@ -2,6 +2,7 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
+import { heading, levelOf } from "./health.js";
 import { call, changed, link, news } from "./live.js";
 import { trouble } from "./parts.js";
 import { t, time } from "./words.js";
@@ -16,6 +17,9 @@ const STATES = ["starting", "processing", "succeeded", "failed", "canceled"];
 
 /** @type {Record<string, string>} */
 const LEVELS = { starting: "idle", processing: "idle", succeeded: "good", failed: "bad", canceled: "idle" };
+
+/** Subjects of the diagnostics that concern jobs. */
+const SUBJECTS = ["brokers", "webhooks", "waiting_jobs", "jobs"];
 
 let status = "";
 /** @type {any[] | null} */
@@ -37,6 +41,7 @@ export function view() {
   return [
     h("div", { class: "title" }, h("h1", null, t.jobs)),
     h("p", { class: "small" }, t.jobsWhy),
+    ...news.diagnostics.filter((one) => SUBJECTS.includes(one.about)).map(diagnostic),
     h(
       "div",
       { class: "choice", role: "group", "aria-label": t.result },
@@ -48,6 +53,9 @@ export function view() {
     jobs && (jobs.length > 0 ? list(jobs) : h("p", null, t.noJobs)),
   ];
 }
+
+/** @param {import("./live.js").Diagnostic} one */
+const diagnostic = (one) => h("p", { class: one.severity === "problem" ? "trouble" : "small", role: "status" }, shape(levelOf(one)), " ", h("strong", null, heading(one, t)), " ", one.message);
 
 /** @param {string} state @returns {string} */
 const name = (state) => /** @type {Record<string, any>} */ (t)[state] ?? state;

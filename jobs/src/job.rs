@@ -66,7 +66,7 @@ pub struct Answer {
 }
 
 /// Who wants to be told of a job.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
     /// `http://…`, or what the broker calls an address.
     pub url: String,
@@ -76,6 +76,17 @@ pub struct Webhook {
     pub at_start: bool,
     /// Whether to tell that it ended.
     pub at_end: bool,
+    /// Whether the end is reported only if the job has an output.
+    #[serde(default)]
+    pub output_only: bool,
+    /// See [`Notice::retried_at`](crate::Notice::retried_at). It is here so that a takeover keeps it.
+    #[serde(default)]
+    pub retried_at: UnixMs,
+}
+
+/// Where a priority stands in the queue: 1 first, 0 last.
+pub(crate) fn rank(priority: u8) -> i64 {
+    if priority == 0 { 256 } else { i64::from(priority) }
 }
 
 /// A job that is handed in.
@@ -247,7 +258,7 @@ pub struct Job {
     pub custom_id: Option<String>,
     /// Servers that have a copy of it, beside the disk of its member.
     pub copies: u8,
-    /// Jobs of its model whose turn comes before, 10,000 at most; `None` unless it waits and was asked for by itself.
+    /// Jobs of its model that certainly start before it, 10,000 at most; `None` unless it waits and was asked for by itself.
     pub ahead: Option<u64>,
     /// Grows with every change of any job in its store.
     pub change: u64,

@@ -23,6 +23,7 @@
     allow(dead_code, reason = "some helpers serve the NATS client alone")
 )]
 
+mod clock;
 mod engine;
 mod head;
 mod id;
@@ -33,6 +34,7 @@ mod server;
 mod sqlite;
 mod store;
 
+pub use clock::{Clock, now};
 pub use engine::{
     Elsewhere, EngineSecret, EngineStatus, Keeper, NatsConfig, Password, Replica, ReplicaState,
     check_replication, check_servers,
@@ -46,5 +48,6 @@ pub use server::{
 };
 pub use sqlite::{Limits, SqliteStore, changes_since};
 pub use store::{
-    BatchTimes, Claim, Ended, JobStore, Later, Notice, Page, Position, StoreError, Ticket, UnixMs,
+    BatchTimes, Claim, Ended, JobStore, Later, Notice, Page, PendingWebhook, Position, StoreError, Ticket,
+    UnixMs,
 };

@@ -1,5 +1,7 @@
 //! Takes jobs out while there is room, and runs them.
 
+mod turns;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -8,7 +10,7 @@ use std::{
         mpsc,
     },
     thread::JoinHandle,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
@@ -18,8 +20,10 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
+use self::turns::Turns;
 use crate::{
-    Claim, Ended, Job, JobId, JobStore, Outcome, Request, Status, StoreError, Ticket, UnixMs, retry,
+    Claim, Clock, Ended, Job, JobId, JobStore, Outcome, Request, Status, StoreError, Ticket, UnixMs, now,
+    retry,
 };
 
 /// How long a try is taken to be alive without a sign of it.
@@ -40,10 +44,16 @@ const RECORDS_MAX: u32 = 5;
 /// Longest time without looking what is due.
 const TIDY: Duration = Duration::from_secs(60);
 
+/// Most jobs that are started before the runner looks at those that ended or are due.
+const STARTS_MAX: usize = 64;
+
 /// What runs jobs.
 pub trait Work: Send + Sync + 'static {
     /// How many jobs of a model may start now. Whoever calls live goes first: the last free session is theirs.
     fn room(&self, model: &str) -> usize;
+
+    /// The nodes that serve a model, one bit each. Models with a bit in common compete for sessions.
+    fn nodes(&self, model: &str) -> u64;
 
     /// Does what the job asks for. Dropped, it stops.
     fn run(&self, job: &Job, request: Request) -> BoxFuture<'static, Outcome>;
@@ -55,15 +65,26 @@ pub struct Runner {
     work: Arc<dyn Work>,
     leases: Leases,
     tasks: JoinSet<Ticket>,
-    running: BTreeMap<Ticket, AbortHandle>,
+    /// Each with its model.
+    running: BTreeMap<Ticket, (AbortHandle, String)>,
+    turns: Turns,
+    clock: Clock,
 }
 
 impl Runner {
     /// # Errors
     /// The thread that renews leases cannot be started.
-    pub fn new(store: Arc<dyn JobStore>, work: Arc<dyn Work>) -> std::io::Result<Self> {
+    pub fn new(store: Arc<dyn JobStore>, work: Arc<dyn Work>, clock: Clock) -> std::io::Result<Self> {
         let leases = Leases::start(Arc::clone(&store))?;
-        Ok(Self { store, work, leases, tasks: JoinSet::new(), running: BTreeMap::new() })
+        Ok(Self {
+            store,
+            work,
+            leases,
+            tasks: JoinSet::new(),
+            running: BTreeMap::new(),
+            turns: Turns::default(),
+            clock,
+        })
     }
 
     /// Runs jobs until `stop` is true, and then waits for those that run.
@@ -76,12 +97,18 @@ impl Runner {
                 self.stop_cancelled().await;
                 tidy_at = 0;
             }
+            let followed = self.clock.follow(&*self.store).await;
             let now = now();
-            if tidy_at <= now {
-                tidy_at = self.tidy(now).await;
+            match followed {
+                Ok(has_shifted) if has_shifted || tidy_at <= now => tidy_at = self.tidy(now).await,
+                Ok(_) => {}
+                Err(error) => {
+                    warn!(%error, "jobs that are due wait: the job store is failing");
+                    tidy_at = now + u64::try_from(STORE_AGAIN.as_millis()).expect("seconds");
+                }
             }
             let due = Duration::from_millis(tidy_at.saturating_sub(now));
-            let look = match self.start(now).await {
+            let look = match self.start().await {
                 Ok(true) => LOOK.min(due),
                 Ok(false) => due,
                 Err(error) => {
@@ -120,7 +147,7 @@ impl Runner {
     }
 
     async fn tidy(&self, now: UnixMs) -> UnixMs {
-        // After a jump of the clock, or where the store stood still, jobs that run would seem to be lost.
+        // After the machine slept, or where the store stood still, jobs that run would seem to be lost.
         if self.leases.are_over(now) {
             renew(&*self.store, &self.leases.held, now).await;
         }
@@ -135,18 +162,27 @@ impl Runner {
     }
 
     /// Starts what there is room for. Gives whether others wait for room.
-    async fn start(&mut self, now: UnixMs) -> Result<bool, StoreError> {
-        let mut is_waiting = false;
-        for model in self.store.models().await? {
-            let mut room = self.work.room(&model);
-            while room > 0 {
-                let Some(claim) = self.store.claim(model.clone(), now, lease_from(now)).await? else { break };
-                self.spawn(claim);
-                room -= 1;
+    async fn start(&mut self) -> Result<bool, StoreError> {
+        let mut waiting = self.store.models().await?;
+        for started in 0..STARTS_MAX {
+            // A job that arrived during the last start may go first. Without room, the store is not asked.
+            if started > 0 {
+                if waiting.iter().all(|(model, _)| self.work.room(model) == 0) {
+                    break;
+                }
+                waiting = self.store.models().await?;
             }
-            is_waiting |= room == 0;
+            let mut running = BTreeMap::new();
+            for (_, model) in self.running.values() {
+                *running.entry(model.as_str()).or_default() += 1;
+            }
+            let now = now();
+            let Some(model) = self.turns.next(&waiting, &running, &*self.work, now) else { break };
+            if let Some(claim) = self.store.claim(model.to_owned(), now, lease_from(now)).await? {
+                self.spawn(claim);
+            }
         }
-        Ok(is_waiting)
+        Ok(!waiting.is_empty())
     }
 
     fn spawn(&mut self, claim: Claim) {
@@ -155,28 +191,30 @@ impl Runner {
         let store = Arc::clone(&self.store);
         let running = self.work.run(&job, request);
         let lease = self.leases.hold(ticket);
+        let tries = job.tries;
         let task = self.tasks.spawn(async move {
             let outcome = running.await;
-            let ended = retry::judge(outcome, job.tries, rand::random(), now());
+            let ended = retry::judge(outcome, tries, rand::random(), now());
             record(&*store, ticket, ended).await;
             drop(lease);
             ticket
         });
-        self.running.insert(ticket, task);
+        self.turns.started(&job.model);
+        self.running.insert(ticket, (task, job.model));
     }
 
     fn ended(&mut self, ticket: Option<Ticket>) {
         match ticket {
             Some(ticket) => drop(self.running.remove(&ticket)),
             // It was stopped.
-            None => self.running.retain(|_, task| !task.is_finished()),
+            None => self.running.retain(|_, (task, _)| !task.is_finished()),
         }
     }
 
     fn changed(&mut self, job: &Job) {
         // Another try of it may run already: a person had it run again.
         if job.status == Status::Canceled
-            && let Some(task) = self.running.remove(&Ticket { id: job.id, attempt: job.attempt })
+            && let Some((task, _)) = self.running.remove(&Ticket { id: job.id, attempt: job.attempt })
         {
             task.abort();
         }
@@ -295,11 +333,6 @@ fn locked(held: &Mutex<BTreeSet<Ticket>>) -> std::sync::MutexGuard<'_, BTreeSet<
     held.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn now() -> UnixMs {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use lineside_wire::NodeId;
@@ -311,6 +344,10 @@ mod tests {
 
     impl Work for Endless {
         fn room(&self, _: &str) -> usize {
+            1
+        }
+
+        fn nodes(&self, _: &str) -> u64 {
             1
         }
 
@@ -327,8 +364,9 @@ mod tests {
         let store: Arc<dyn JobStore> = Arc::new(store);
         let job = NewJob { model: "press".into(), ..NewJob::default() };
         let job = store.submit(job, now()).await.unwrap();
-        let mut runner = Runner::new(Arc::clone(&store), Arc::new(Endless)).unwrap();
-        runner.start(now()).await.unwrap();
+        let mut runner =
+            Runner::new(Arc::clone(&store), Arc::new(Endless), Clock::open(directory.path())).unwrap();
+        runner.start().await.unwrap();
         runner.tidy(now() + 3_600_000).await;
         let job = store.get(job.id).await.unwrap().unwrap();
         assert_eq!((job.status, job.attempts.len()), (Status::Running, 0));

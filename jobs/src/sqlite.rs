@@ -30,7 +30,7 @@ use tokio::sync::broadcast;
 
 use crate::{
     ATTEMPTS_MAX, Answer, BatchTimes, Claim, Document, Ended, Job, JobId, JobStore, Kind, Later, NewDocument,
-    NewJob, Notice, Owner, Page, Request, Status, StoreError, Ticket, UnixMs, engine::Copies,
+    NewJob, Notice, Owner, Page, PendingWebhook, Request, Status, StoreError, Ticket, UnixMs, engine::Copies,
 };
 use payload::{Body, Payloads, Written};
 use table::Table;
@@ -185,6 +185,10 @@ impl JobStore for SqliteStore {
         })
     }
 
+    fn check_room(&self, bytes: u64) -> Later<'_, ()> {
+        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.check_room(bytes)))
+    }
+
     fn get(&self, id: JobId) -> Later<'_, Option<Job>> {
         Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.get(id)))
     }
@@ -213,7 +217,7 @@ impl JobStore for SqliteStore {
         Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.list(&page)))
     }
 
-    fn models(&self) -> Later<'_, Vec<String>> {
+    fn models(&self) -> Later<'_, Vec<(String, u8)>> {
         Box::pin(self.reader.ask(Keep::OverCrash, |table| table.models()))
     }
 
@@ -337,12 +341,18 @@ impl JobStore for SqliteStore {
         broker: Option<String>,
         now: UnixMs,
         again_at: UnixMs,
-        not_to: Vec<String>,
         under_way: Vec<i64>,
     ) -> Later<'_, (Vec<Notice>, Option<UnixMs>)> {
-        let look =
-            move |table: &mut Table| table.notices(broker.as_deref(), now, again_at, &not_to, &under_way);
+        let look = move |table: &mut Table| table.notices(broker.as_deref(), now, again_at, &under_way);
         Box::pin(self.table.ask(Keep::OverCrash, look))
+    }
+
+    fn webhooks(&self, after: i64) -> Later<'_, (Vec<PendingWebhook>, i64)> {
+        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.webhooks(after)))
+    }
+
+    fn begin_notice(&self, notice: i64) -> Later<'_, Option<Notice>> {
+        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.begin_notice(notice)))
     }
 
     fn settle(&self, notice: i64, again_at: Option<UnixMs>) -> Later<'_, ()> {
@@ -355,6 +365,14 @@ impl JobStore for SqliteStore {
             self.payloads.discard(files).await;
             Ok(next)
         })
+    }
+
+    fn shift(&self, step: i64, now: UnixMs) -> Later<'_, ()> {
+        Box::pin(self.table.ask(Keep::OverPowerCut, move |table| table.shift(step, now)))
+    }
+
+    fn keep_until(&self, at: UnixMs) -> Later<'_, ()> {
+        Box::pin(self.table.ask(Keep::OverCrash, move |table| table.keep_until(at)))
     }
 
     fn changed(&self, owner: Option<Owner>, behind: Option<u64>) -> Later<'_, (Vec<Job>, u64)> {

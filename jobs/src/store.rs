@@ -8,7 +8,7 @@ use tokio::sync::broadcast;
 
 use crate::{Answer, Document, Job, JobId, Kind, NewDocument, NewJob, Owner, Request, Status};
 
-/// Milliseconds since 1970, by the clock of the member.
+/// Milliseconds since 1970, by [`now`](crate::now).
 pub type UnixMs = u64;
 
 /// One try of one job. A later try makes it void.
@@ -128,6 +128,19 @@ pub struct Notice {
     pub url: String,
     /// Which try this is, from 1.
     pub attempt: u32,
+    /// When the job was last retried by hand, or 0. It tells the job's ends apart, whichever member ran it.
+    pub retried_at: UnixMs,
+}
+
+/// A notice that is to be sent by HTTP.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingWebhook {
+    /// The id of the notice.
+    pub id: i64,
+    /// The start of its URL.
+    pub url: String,
+    /// When its next attempt is due.
+    pub due_at: UnixMs,
 }
 
 /// Why a store did not do as it was told.
@@ -167,6 +180,9 @@ pub trait JobStore: Send + Sync + 'static {
     /// Takes a job, or finds the one that its idempotency key names.
     fn submit(&self, job: NewJob, now: UnixMs) -> Later<'_, Job>;
 
+    /// Checks, without storing anything, that a job with a body of so many bytes would find room now.
+    fn check_room(&self, bytes: u64) -> Later<'_, ()>;
+
     /// A job, with its place in the queue while it waits.
     fn get(&self, id: JobId) -> Later<'_, Option<Job>>;
 
@@ -179,11 +195,11 @@ pub trait JobStore: Send + Sync + 'static {
     /// Jobs of one key or of all.
     fn list(&self, page: Page) -> Later<'_, Vec<Job>>;
 
-    /// The models that have jobs whose turn it is.
-    fn models(&self) -> Later<'_, Vec<String>>;
+    /// The models that have waiting jobs, each with the highest priority among them.
+    fn models(&self) -> Later<'_, Vec<(String, u8)>>;
 
-    /// Takes out the next job of a model: by priority, then in the order in which they came. Its lease lasts until
-    /// `lease_until`, unless it is renewed.
+    /// Takes out the next job of a model: by priority, then owners and their batches in turn, then by arrival. Its lease
+    /// lasts until `lease_until`, unless it is renewed.
     fn claim(&self, model: String, now: UnixMs, lease_until: UnixMs) -> Later<'_, Option<Claim>>;
 
     /// Keeps the lease of a try. `false`: the job is not this one's any more, and the work is in vain.
@@ -225,17 +241,21 @@ pub trait JobStore: Send + Sync + 'static {
     /// Who has jobs that have not ended.
     fn owners(&self) -> Later<'_, Vec<Owner>>;
 
-    /// Takes out some of what is to be told now by this broker, or by HTTP, but for what goes to URLs that begin with one of
-    /// `not_to`, and what is `under_way`. What is not settled until `again_at` is given again then. With it, when there will be more to tell, as far
-    /// as it is known.
+    /// Takes out some of what is to be told now by this broker, or by HTTP, except what is `under_way`. What is not settled
+    /// until `again_at` is given again then. With it, when there will be more to tell, as far as it is known.
     fn notices(
         &self,
         broker: Option<String>,
         now: UnixMs,
         again_at: UnixMs,
-        not_to: Vec<String>,
         under_way: Vec<i64>,
     ) -> Later<'_, (Vec<Notice>, Option<UnixMs>)>;
+
+    /// Returns some of the webhooks that were added after the notice `after`, and the value for the next call.
+    fn webhooks(&self, after: i64) -> Later<'_, (Vec<PendingWebhook>, i64)>;
+
+    /// Counts an attempt to send a notice, and returns the notice unless it was deleted.
+    fn begin_notice(&self, notice: i64) -> Later<'_, Option<Notice>>;
 
     /// Records what became of telling it: done with, or to be tried again then.
     fn settle(&self, notice: i64, again_at: Option<UnixMs>) -> Later<'_, ()>;
@@ -243,6 +263,12 @@ pub trait JobStore: Send + Sync + 'static {
     /// Does what is due: starts what was delayed, gives back what lost its lease, cancels what is too late, deletes what
     /// has expired. Gives the time when there will be something to do, as far as it is known.
     fn tidy(&self, now: UnixMs) -> Later<'_, Option<UnixMs>>;
+
+    /// Moves the stored times after the clock was corrected by `step` milliseconds, so that durations stay as they were.
+    fn shift(&self, step: i64, now: UnixMs) -> Later<'_, ()>;
+
+    /// Postpones every earlier expiry to this time.
+    fn keep_until(&self, at: UnixMs) -> Later<'_, ()>;
 
     /// Some jobs of somebody, or of all, that changed behind this place ([`Job::change`]), the earliest first; and where to
     /// go on. Without a place there are none, and it goes on from now.

@@ -4,15 +4,15 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
 use lineside_jobs::{
-    Answer, Job, JobStore, Limits, NewJob, Outcome, Request, Runner, SqliteStore, Status, UnixMs, Work,
+    Answer, Clock, Job, JobStore, Limits, NewJob, Outcome, Request, Runner, SqliteStore, Status, Work, now,
 };
 use lineside_wire::NodeId;
 use tokio::sync::{Semaphore, watch};
@@ -22,6 +22,8 @@ use tokio::sync::{Semaphore, watch};
 struct Line {
     running: Arc<AtomicUsize>,
     most: AtomicUsize,
+    /// The model of each run.
+    started: Mutex<Vec<String>>,
     done: Arc<Gate>,
 }
 
@@ -49,7 +51,12 @@ impl Work for Line {
         MACHINES.saturating_sub(self.running.load(Ordering::SeqCst))
     }
 
-    fn run(&self, _: &Job, request: Request) -> BoxFuture<'static, Outcome> {
+    fn nodes(&self, _: &str) -> u64 {
+        1
+    }
+
+    fn run(&self, job: &Job, request: Request) -> BoxFuture<'static, Outcome> {
+        self.started.lock().unwrap().push(job.model.clone());
         let running = self.running.fetch_add(1, Ordering::SeqCst) + 1;
         self.most.fetch_max(running, Ordering::SeqCst);
         let run = Run(Arc::clone(&self.running));
@@ -60,12 +67,6 @@ impl Work for Line {
             Outcome::Answered(Answer { status: 200, headers: Vec::new(), body: request.body })
         })
     }
-}
-
-/// The runner deletes what has expired by the real time.
-fn now() -> UnixMs {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    u64::try_from(since.as_millis()).unwrap()
 }
 
 struct Shop {
@@ -84,7 +85,12 @@ impl Shop {
         let store: Arc<dyn JobStore> = Arc::new(store);
         let line = Arc::new(Line::default());
         let (stop, stopped) = watch::channel(false);
-        let runner = Runner::new(Arc::clone(&store), Arc::clone(&line) as Arc<dyn Work>).unwrap();
+        let runner = Runner::new(
+            Arc::clone(&store),
+            Arc::clone(&line) as Arc<dyn Work>,
+            Clock::open(directory.path()),
+        )
+        .unwrap();
         let mut tasks = tokio::task::JoinSet::new();
         tasks.spawn(runner.run(stopped));
         Self { store, line, stop, runner: tasks, _directory: directory }
@@ -163,4 +169,26 @@ async fn a_job_that_is_cancelled_and_run_again_at_once_runs_again() {
     tokio::time::timeout(Duration::from_secs(20), second).await.expect("one run is left");
     shop.line.done.0.add_permits(1);
     shop.until(&job, Status::Succeeded).await;
+}
+
+#[tokio::test]
+async fn behind_a_long_queue_a_job_of_another_model_starts_after_one_run() {
+    let queued = std::env::var("LINESIDE_QUEUED_JOBS").map_or(500, |count| count.parse().unwrap());
+    let shop = Shop::open();
+    let submit = |model: &str| shop.store.submit(NewJob { model: model.into(), ..NewJob::default() }, now());
+    for _ in 0..queued / 500 {
+        try_join_all((0..500).map(|_| submit("press"))).await.unwrap();
+    }
+    let started = async |count: usize| {
+        while shop.line.started.lock().unwrap().len() < count {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    started(MACHINES).await;
+    submit("weld").await.unwrap();
+    for ended in 1..=2 {
+        shop.line.done.0.add_permits(1);
+        started(MACHINES + ended).await;
+    }
+    assert!(shop.line.started.lock().unwrap().contains(&"weld".to_owned()));
 }

@@ -152,6 +152,8 @@ struct Broker {
     model: String,
     connected: bool,
     error: Option<String>,
+    #[serde(default)]
+    warnings: Vec<String>,
     taken: u64,
     refused: u64,
     answered: u64,
@@ -361,6 +363,10 @@ fn list(document: &Value, output: Format) -> Outcome {
     if !brokers.is_empty() {
         output::data(format_args!("\n{}", broker_table(&brokers)))?;
     }
+    for webhook in document["webhooks"].as_array().into_iter().flatten() {
+        let [gateway, error] = ["gateway", "error"].map(|field| webhook[field].as_str().unwrap_or_default());
+        output::data(format_args!("\n{gateway}: {error}\n"))?;
+    }
     Ok(Exit::Ok)
 }
 
@@ -379,12 +385,13 @@ fn table<'a>(jobs: impl IntoIterator<Item = &'a Job>) -> Table {
 fn broker_table(brokers: &[Broker]) -> Table {
     let heads = ["BROKER", "KIND", "GATEWAY", "MODEL", "STATUS", "TAKEN", "REFUSED", "ANSWERED", "REASON"];
     let mut table = Table::new(heads).right([5, 6, 7]);
-    for Broker { gateway, name, kind, model, connected, error, taken, refused, answered } in brokers {
+    for Broker { gateway, name, kind, model, connected, error, warnings, taken, refused, answered } in brokers
+    {
         let status = if *connected { "connected" } else { "connecting" };
         let counts = [taken, refused, answered].map(u64::to_string);
         let [taken, refused, answered] = counts;
         let [name, kind, gateway, model] = [name, kind, gateway, model].map(String::clone);
-        let reason = error.clone().unwrap_or_default();
+        let reason = error.iter().chain(warnings).map(String::as_str).collect::<Vec<_>>().join("; ");
         table.row([name, kind, gateway, model, status.to_owned(), taken, refused, answered, reason]);
     }
     table

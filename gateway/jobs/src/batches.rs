@@ -17,10 +17,11 @@ use lineside_jobs::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json, value::RawValue};
+use serde_json::{Value, json};
 
 use crate::{
     JobService, Jobs,
+    batch_file::{self, Line},
     batch_results::ResultFile,
     files::{self, BATCH, found, seconds},
     now,
@@ -31,8 +32,8 @@ use crate::{
 /// Requests in one batch, as OpenAI has it.
 const PARTS_MAX: usize = 50_000;
 
-/// Jobs of a batch that are stored, or read, at one time.
-const STEP: u32 = 512;
+/// Jobs of a batch that are stored, or read, at one time. Another submission waits for one such step at most.
+const STEP: u32 = 128;
 
 /// What is kept of a batch.
 #[derive(Serialize, Deserialize)]
@@ -47,20 +48,12 @@ struct BatchHead {
 /// The body of `POST /v1/batches`.
 #[derive(Deserialize, JsonSchema)]
 pub struct NewBatch {
-    /// The file with the requests, a line each.
+    /// The file with the requests: a line each, or one JSON list.
     input_file_id: String,
     /// The path that they are for; each line has its own.
     endpoint: String,
     #[serde(default)]
     metadata: Value,
-}
-
-/// One line of its file.
-#[derive(Deserialize)]
-struct Line {
-    custom_id: String,
-    url: String,
-    body: Box<RawValue>,
 }
 
 /// `POST /v1/batches`.
@@ -74,7 +67,7 @@ pub(super) async fn create(
         encoding::or_encoding(&body, invalid(format!("the body is not a batch: {error}")))
     })?;
     let lines = files::read(service, "input_file_id", &new.input_file_id).await?;
-    let room = ctx.shared().bodies.reserve(lines.len())?;
+    let room = ctx.shared().bodies.reserve(batch_file::memory_bytes(&lines))?;
     let number = rand::random();
     let scope = Scope::of(service.gateway.as_ref(), &service.caller);
     let parts = worker_pool::run(lines.len(), move || parts(&scope, &lines, number)).await?;
@@ -139,27 +132,23 @@ async fn cancel_all(jobs: &Jobs, ids: &[JobId]) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The jobs that the lines of a file are.
-fn parts(scope: &Scope, lines: &[u8], batch: u64) -> Result<Vec<NewJob>, Rejection> {
+/// The jobs that the requests of a file are.
+fn parts(scope: &Scope, file: &[u8], batch: u64) -> Result<Vec<NewJob>, Rejection> {
     let mut names = BTreeSet::new();
     let mut parts = Vec::new();
-    for (at, line) in
-        lines.split(|byte| *byte == b'\n').enumerate().filter(|(_, line)| !line.trim_ascii().is_empty())
-    {
-        let wrong = |why: &dyn std::fmt::Display| {
-            Rejection::bad_request(format!("line {} of the file: {why}", at + 1))
-        };
-        let Line { custom_id, url, body } = serde_json::from_slice(line).map_err(|error| wrong(&error))?;
+    batch_file::read(file, |Line { custom_id, url, body }| {
         if parts.len() == PARTS_MAX {
-            return Err(wrong(&format!("a batch has at most {PARTS_MAX} requests")));
+            return Err(format!("a batch has at most {PARTS_MAX} requests"));
         }
         if !names.insert(custom_id.clone()) {
-            return Err(wrong(&format!("custom_id {custom_id:?} is there twice")));
+            return Err(format!("custom_id {custom_id:?} is there twice"));
         }
-        let job = submit::part(scope, &url, &body).map_err(|rejection| wrong(&rejection.message()))?;
+        let job = submit::part(scope, &url, body).map_err(|rejection| rejection.message().to_owned())?;
         parts.push(NewJob { part_of: Some((batch, custom_id)), ..job });
-    }
-    if parts.is_empty() { Err(Rejection::bad_request("the file has no requests")) } else { Ok(parts) }
+        Ok(())
+    })
+    .map_err(Rejection::bad_request)?;
+    Ok(parts)
 }
 
 /// A batch in OpenAI's form.

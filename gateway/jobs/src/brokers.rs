@@ -1,4 +1,4 @@
-//! How it stands with the watched folders and brokers of a gateway, as lists of jobs tell it.
+//! How it stands with the watched folders, brokers and webhooks of a gateway, as lists of jobs tell it.
 
 use lineside_brokers::BrokerStatus;
 use schemars::JsonSchema;
@@ -20,6 +20,9 @@ pub(crate) struct BrokerRow {
     connected: bool,
     /// Why not, or what else holds messages up.
     error: Option<String>,
+    /// What needs attention although requests are served, such as files that are skipped.
+    #[serde(default)]
+    warnings: Vec<String>,
     /// Messages that became jobs, since the gateway was started.
     taken: u64,
     /// Messages that were no requests.
@@ -30,15 +33,33 @@ pub(crate) struct BrokerRow {
     unwanted: u64,
 }
 
+/// A receiver whose webhooks are rejected, keep failing or were given up.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "WebhookFailure")]
+pub(crate) struct WebhookRow {
+    /// The gateway that sends them.
+    gateway: String,
+    /// The receiver, the cause, and what to do.
+    error: String,
+}
+
+/// The failing webhooks of this gateway, for the same callers as [`of_here`].
+pub(super) fn webhooks_of_here(service: &JobService, jobs: &Jobs) -> Vec<WebhookRow> {
+    let errors = if service.caller.is_operator() { jobs.failing_webhooks() } else { Vec::new() };
+    if errors.is_empty() {
+        return Vec::new();
+    }
+    let gateway = service.own_name();
+    errors.into_iter().map(|error| WebhookRow { gateway: gateway.clone(), error }).collect()
+}
+
 /// Those of this gateway. Whoever does not look after the cluster is told of none: errors name hosts.
 pub(super) fn of_here(service: &JobService, jobs: &Jobs) -> Vec<BrokerRow> {
     let brokers = if service.caller.is_operator() { jobs.brokers() } else { Vec::new() };
     if brokers.is_empty() {
         return Vec::new();
     }
-    let members = service.cluster().members().members;
-    let own = members.into_iter().find(|row| row.node == jobs.member);
-    let gateway = own.map(|row| row.name).unwrap_or_default();
+    let gateway = service.own_name();
     let models = service.gateway.models();
     let row = |mut broker: BrokerStatus| {
         let is_known = models.iter().any(|model| model.name.as_str() == broker.model);
@@ -51,8 +72,18 @@ pub(super) fn of_here(service: &JobService, jobs: &Jobs) -> Vec<BrokerRow> {
 
 impl BrokerRow {
     fn of(gateway: String, broker: BrokerStatus) -> Self {
-        let BrokerStatus { name, kind, model, is_connected, problem, taken, refused, answered, unwanted } =
-            broker;
+        let BrokerStatus {
+            name,
+            kind,
+            model,
+            is_connected,
+            problem,
+            warnings,
+            taken,
+            refused,
+            answered,
+            unwanted,
+        } = broker;
         let kind = kind.as_str().to_owned();
         Self {
             gateway,
@@ -61,6 +92,7 @@ impl BrokerRow {
             model,
             connected: is_connected,
             error: problem,
+            warnings,
             taken,
             refused,
             answered,

@@ -6,7 +6,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use crate::{brokers::BrokerRow, replicas::EngineRow};
+use crate::{
+    brokers::{BrokerRow, WebhookRow},
+    replicas::EngineRow,
+};
 
 /// Longest result that is in the document itself, in bytes; a longer one is at `urls.output`.
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
@@ -56,7 +59,7 @@ pub(crate) struct Prediction {
     expires_at: Option<String>,
     /// 1 is the highest; 0, of a request that names none, comes last.
     priority: u8,
-    /// Jobs of its model whose turn comes before.
+    /// Jobs of its model that certainly start before it. Other keys and batches take turns with it.
     queue_position: Option<u64>,
     /// Another text after each change.
     revision: String,
@@ -109,6 +112,9 @@ pub struct Predictions {
     /// Where requests come from beside HTTP; only admins and members see it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) brokers: Vec<BrokerRow>,
+    /// Receivers whose webhooks do not arrive; only admins and members see it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) webhooks: Vec<WebhookRow>,
 }
 
 /// The path of a job.

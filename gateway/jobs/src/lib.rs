@@ -11,6 +11,7 @@
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 
 mod auto_route;
+pub mod batch_file;
 mod batch_results;
 mod batches;
 mod brokers;
@@ -31,7 +32,6 @@ mod service;
 mod settings;
 mod submit;
 mod webhook;
-mod webhook_failures;
 
 use std::{
     collections::BTreeSet,
@@ -43,7 +43,8 @@ use arc_swap::ArcSwap;
 use lineside_brokers::{BrokerStatus, Brokers};
 use lineside_http::HttpClient;
 use lineside_jobs::{
-    EngineStatus, Job, JobId, JobStore, Keeper, Limits, NatsConfig, Owner, SqliteStore, StoreError, UnixMs,
+    Clock, EngineStatus, Job, JobId, JobStore, Keeper, Limits, NatsConfig, Owner, SqliteStore, StoreError,
+    now,
 };
 use lineside_wire::{ClusterId, NodeId};
 use tokio::{
@@ -73,6 +74,7 @@ pub struct Jobs {
     keeper: SetOnce<Keeper>,
     cluster: ClusterId,
     member: NodeId,
+    clock: Clock,
     config: ArcSwap<JobsConfig>,
     /// Names of requests that are being stored just now.
     storing: Mutex<BTreeSet<(Owner, String)>>,
@@ -81,7 +83,7 @@ pub struct Jobs {
     /// What webhooks are signed with.
     secret: webhook::Secret,
     webhook_client: HttpClient,
-    webhook_failures: Mutex<webhook_failures::WebhookFailures>,
+    webhook_failures: Mutex<webhook::failures::Failures>,
     /// Where requests come from beside HTTP.
     brokers: Brokers,
 }
@@ -104,6 +106,7 @@ impl Jobs {
             results_for: config.keep_results,
             failures_for: config.keep_failures,
         };
+        let clock = Clock::open(directory);
         let store = Arc::new(SqliteStore::open(directory, member, limits, now())?);
         let key = config.webhook_key.clone().unwrap_or_else(|| directory.join("webhook.key"));
         let secret = webhook::Secret::open(&key)
@@ -125,6 +128,7 @@ impl Jobs {
             keeper,
             cluster,
             member,
+            clock,
             config: ArcSwap::from_pointee(config),
             storing: Mutex::default(),
             secret,
@@ -185,15 +189,15 @@ impl Jobs {
     /// # Errors
     /// The store fails.
     pub async fn waiting_models(&self) -> Result<Vec<String>, StoreError> {
-        self.store.models().await
+        Ok(self.store.models().await?.into_iter().map(|(model, _)| model).collect())
     }
 
-    /// Returns each receiver (scheme, host and port) whose webhooks keep failing, with the reason.
-    pub fn failing_webhooks(&self) -> Vec<(String, String)> {
+    /// Returns a message for each receiver whose webhooks are rejected, keep failing or were given up.
+    pub fn failing_webhooks(&self) -> Vec<String> {
         self.webhook_failures().current(Instant::now())
     }
 
-    fn webhook_failures(&self) -> std::sync::MutexGuard<'_, webhook_failures::WebhookFailures> {
+    fn webhook_failures(&self) -> std::sync::MutexGuard<'_, webhook::failures::Failures> {
         self.webhook_failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -256,9 +260,4 @@ impl Drop for Storing<'_> {
     fn drop(&mut self) {
         self.jobs.storing().remove(&self.name);
     }
-}
-
-fn now() -> UnixMs {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

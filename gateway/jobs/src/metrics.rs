@@ -78,6 +78,7 @@ mod tests {
             model: "surface".to_owned(),
             is_connected: true,
             problem: None,
+            warnings: Vec::new(),
             taken: 3,
             refused: 1,
             answered: 2,

@@ -20,7 +20,12 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use crate::{
-    JobService, Jobs, brokers::BrokerRow, files, options::WAIT_MAX, replicas::EngineRow, request::JobRequest,
+    JobService, Jobs,
+    brokers::{BrokerRow, WebhookRow},
+    files,
+    options::WAIT_MAX,
+    replicas::EngineRow,
+    request::JobRequest,
     service,
 };
 
@@ -68,6 +73,7 @@ pub(super) struct Lists {
     /// The names of those that did not answer.
     pub(super) missing: Vec<String>,
     pub(super) brokers: Vec<BrokerRow>,
+    pub(super) webhooks: Vec<WebhookRow>,
     pub(super) engines: Vec<EngineRow>,
 }
 
@@ -79,6 +85,8 @@ pub(super) async fn lists(service: &JobService, request: &JobRequest) -> Lists {
         results: Vec<Box<RawValue>>,
         #[serde(default)]
         brokers: Vec<BrokerRow>,
+        #[serde(default)]
+        webhooks: Vec<WebhookRow>,
         #[serde(default)]
         engines: Vec<EngineRow>,
     }
@@ -102,6 +110,7 @@ pub(super) async fn lists(service: &JobService, request: &JobRequest) -> Lists {
                 let found = list.results.into_iter().filter_map(|job| Some((position(&job)?, job)));
                 lists.found.extend(found);
                 lists.brokers.extend(list.brokers);
+                lists.webhooks.extend(list.webhooks);
                 lists.engines.extend(list.engines);
             }
             None => lists.missing.push(row.name.clone()),

@@ -131,9 +131,7 @@ impl From<Replica> for ReplicaRow {
 pub(super) fn of_here(service: &JobService, jobs: &Jobs) -> Option<EngineRow> {
     let status = jobs.engine().filter(|_| service.caller.is_operator())?;
     let EngineStatus { servers, is_managed, copies, is_up, replicas, problem } = status;
-    let members = service.cluster().members().members;
-    let own = members.into_iter().find(|row| row.node == jobs.member);
-    let gateway = own.map(|row| row.name).unwrap_or_default();
+    let gateway = service.own_name();
     let replicas = replicas.into_iter().map(ReplicaRow::from).collect();
     let secret = jobs.config.load().engine_secret.clone();
     Some(EngineRow {

@@ -14,14 +14,16 @@ use futures_util::future::BoxFuture;
 use http::{HeaderName, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
+use lineside_brokers::Models;
 use lineside_gateway_core::{
     auth::{Caller, Who},
     body::OutBody,
     errors::Rejection,
     gateway::Gateway,
-    headers,
+    headers, models,
 };
 use lineside_jobs::{Answer, Job, Outcome, Owner, Request, Runner, Work};
+use lineside_wire::EngineInfo;
 use tokio::{sync::watch, time::Instant};
 
 use crate::{Jobs, auto_route, now, webhook};
@@ -70,7 +72,7 @@ pub async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) {
     }
     let work =
         JobRuns { gateway: Arc::clone(&gateway), jobs: Arc::clone(&jobs), router, running: Arc::default() };
-    let runner = match Runner::new(Arc::clone(&jobs.store), Arc::new(work)) {
+    let runner = match Runner::new(Arc::clone(&jobs.store), Arc::new(work), jobs.clock.clone()) {
         Ok(runner) => runner,
         Err(error) => {
             return tracing::error!(%error, "jobs are accepted but not run: their thread cannot start");
@@ -91,15 +93,15 @@ pub async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) {
             }
         }
     };
-    let takes_text = |model: &str| auto_route::takes_text(&gateway.models_for(model), model);
+    let models = ServedModels(&gateway);
     let copied = async { jobs.keeper.wait().await.run().await };
     tokio::select! {
         () = webhook::tell(&gateway.shared, &jobs) => {}
-        () = runner.run(stopped) => {}
+        () = async { runner.run(stopped).await; jobs.brokers.close().await } => {}
         () = out_of_time => tracing::warn!("jobs were still running after drain_within: they run again after \
                                             the next start"),
         () = revocations => {}
-        () = jobs.brokers.run(&jobs.store, &takes_text, &gateway.leaving) => {}
+        () = jobs.brokers.run(&jobs.store, &models, &gateway.leaving) => {}
         () = copied => {}
     }
     if let Some(keeper) = jobs.keeper.get() {
@@ -133,6 +135,25 @@ async fn cancel_revoked(gateway: &Gateway, jobs: &Jobs) {
     }
 }
 
+/// The models as folders and brokers see them.
+struct ServedModels<'a>(&'a Gateway);
+
+impl Models for ServedModels<'_> {
+    fn takes_text(&self, model: &str) -> bool {
+        auto_route::takes_text(&self.0.models_for(model), model)
+    }
+
+    fn version(&self, model: &str) -> Option<String> {
+        let listed = self.0.models_for(model);
+        let served =
+            models::find(&listed, model, None).ok().filter(|served| models::takes_requests(served))?;
+        // The models of a pipeline's steps change without its version, so no stored result may match.
+        let is_pipeline =
+            served.engine.as_ref().is_some_and(|engine| engine.provider == EngineInfo::PIPELINE);
+        Some(if is_pipeline { EngineInfo::PIPELINE.to_owned() } else { served.version.to_string() })
+    }
+}
+
 /// What runs jobs: the gateway's own routes.
 struct JobRuns {
     gateway: Arc<Gateway>,
@@ -141,31 +162,32 @@ struct JobRuns {
     running: Arc<Running>,
 }
 
-/// When the jobs began that run.
+/// When the jobs began that run, and the nodes of their models.
 #[derive(Default)]
 struct Running {
     begun: AtomicU64,
-    since: Mutex<BTreeMap<u64, Instant>>,
+    since: Mutex<BTreeMap<u64, (Instant, u64)>>,
 }
 
 /// One of them, until it ends.
 struct Run(Arc<Running>, u64);
 
 impl Running {
-    fn begin(self: &Arc<Self>) -> Run {
+    fn begin(self: &Arc<Self>, nodes: u64) -> Run {
         let number = self.begun.fetch_add(1, Ordering::Relaxed);
-        self.since().insert(number, Instant::now());
+        self.since().insert(number, (Instant::now(), nodes));
         Run(Arc::clone(self), number)
     }
 
-    fn since(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Instant>> {
+    fn since(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, (Instant, u64)>> {
         self.since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Those whose calls may not be counted yet where free sessions are.
-    fn unseen(&self) -> usize {
+    /// Those whose calls may not be counted yet on these nodes. Models without nodes share their upstreams.
+    fn unseen(&self, nodes: u64) -> usize {
         let now = Instant::now();
-        self.since().values().filter(|since| now < **since + SHOWN_AFTER).count()
+        let competes = |other: u64| other == nodes || other & nodes != 0;
+        self.since().values().filter(|(since, other)| now < *since + SHOWN_AFTER && competes(*other)).count()
     }
 }
 
@@ -177,12 +199,17 @@ impl Drop for Run {
 
 impl Work for JobRuns {
     fn room(&self, model: &str) -> usize {
-        let spare = self.gateway.cluster.sessions(model).spare();
-        spare.max(self.gateway.routed_capacity(model)).saturating_sub(self.running.unseen())
+        let sessions = self.gateway.cluster.sessions(model);
+        let spare = sessions.spare().max(self.gateway.routed_capacity(model));
+        spare.saturating_sub(self.running.unseen(sessions.nodes))
+    }
+
+    fn nodes(&self, model: &str) -> u64 {
+        self.gateway.cluster.sessions(model).nodes
     }
 
     fn run(&self, job: &Job, request: Request) -> BoxFuture<'static, Outcome> {
-        let run = self.running.begin();
+        let run = self.running.begin(self.nodes(&job.model));
         let gateway = Arc::clone(&self.gateway);
         let jobs = Arc::clone(&self.jobs);
         let router = Arc::clone(&self.router);

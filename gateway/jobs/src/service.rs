@@ -85,6 +85,12 @@ impl JobService {
         Box::pin(async { collected(self.call(request).await).await })
     }
 
+    /// Returns the name of this gateway, if it keeps jobs.
+    pub(super) fn own_name(&self) -> String {
+        let own = self.cluster().members().members.into_iter().find(|row| Some(row.node) == self.own());
+        own.map(|row| row.name).unwrap_or_default()
+    }
+
     /// Returns the jobs that are kept here.
     pub(super) fn local(&self) -> Result<&Arc<Jobs>, Rejection> {
         self.jobs.as_ref().ok_or_else(|| {
@@ -151,10 +157,11 @@ impl JobService {
     /// Lists the jobs of all gateways that answer.
     async fn list(&self, filter: JobFilter) -> Result<HttpResponse, Rejection> {
         let count = filter.count();
-        let Lists { mut found, missing, mut brokers, mut engines } =
+        let Lists { mut found, missing, mut brokers, mut webhooks, mut engines } =
             remote::lists(self, &JobRequest::List(filter)).await;
         if let Some(jobs) = &self.jobs {
             brokers.extend(brokers::of_here(self, jobs));
+            webhooks.extend(brokers::webhooks_of_here(self, jobs));
             engines.extend(replicas::of_here(self, jobs));
             let (owner, only) = (self.visible_owner(), filter.states());
             let own = jobs.store.list(Page { owner, behind: filter.cursor, only, count, batch: None }).await;
@@ -166,7 +173,7 @@ impl JobService {
         let next = found.get(count as usize - 1).map(|(last, _)| filter.next_url(*last));
         found.truncate(count as usize);
         let results = found.into_iter().map(|(_, job)| job).collect();
-        let list = Predictions { previous: None, next, results, missing, engines, brokers };
+        let list = Predictions { previous: None, next, results, missing, engines, brokers, webhooks };
         Ok(HttpResponse { compress: true, ..HttpResponse::json(StatusCode::OK, &list) })
     }
 }

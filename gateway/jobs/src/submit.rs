@@ -195,12 +195,14 @@ fn webhook(
     let Some(url) = url else { return Ok(None) };
     webhook::check(&url, jobs)?;
     if let Some(unknown) = events.into_iter().flatten().find(|event| !EVENTS.contains(&event.as_str())) {
-        let text =
-            format!("webhook_events_filter: {unknown:?} is not an event: there are start and completed");
+        let text = format!(
+            "webhook_events_filter: {unknown:?} is not an event: use start, output, logs or completed"
+        );
         return Err(Rejection::bad_request(text));
     }
     let wants = |event: &str| events.is_none_or(|events| events.iter().any(|one| one == event));
-    Ok(Some(Webhook { at_start: wants("start"), at_end: wants("completed"), url, broker: None }))
+    let (at_start, at_end) = (wants("start"), wants("completed") || wants("output"));
+    Ok(Some(Webhook { url, at_start, at_end, output_only: !wants("completed"), ..Webhook::default() }))
 }
 
 /// Stores a job, and waits for its end as long as its client wants to.
@@ -310,7 +312,7 @@ pub struct Create {
     /// Who is told of it, by a POST.
     #[serde(default)]
     webhook: Option<String>,
-    /// Of what: `start`, `completed`; without, both.
+    /// Of what: `start`, `output`, `logs`, `completed`; without, all.
     #[serde(default)]
     webhook_events_filter: Option<Vec<String>>,
     /// It does not run before, for example 2026-12-24T06:00:00Z.

@@ -3,7 +3,10 @@
 //! Whoever hands in a job names the address, so only hosts are called that the settings list, no redirect is
 //! followed, and a proxy is used only where a setting names one.
 
-use std::{collections::BTreeMap, io, path::Path, time::Duration};
+pub(crate) mod failures;
+mod queue;
+
+use std::{io, path::Path, time::Duration};
 
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
@@ -11,28 +14,38 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http::{Response, StatusCode, header};
 use lineside_gateway_core::{errors::Rejection, rfc3339, shared::Shared};
 use lineside_http::{ClientOptions, Url};
-use lineside_jobs::{Job, Notice, Owner, Status, StoreError, UnixMs};
-use tokio::time::{Instant, sleep_until};
+use lineside_jobs::{Job, Notice, Owner, PendingWebhook, Status, StoreError, UnixMs};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep_until},
+};
 
+use self::{
+    failures::Failure,
+    queue::{Address, Entry, Queue, server_of},
+};
 use crate::{Jobs, document::Prediction, now};
 
 /// How long a receiver has to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
-/// Calls that run at one time.
-const CALLS_MAX: usize = 64;
+/// Size from which a body is large.
+const LARGE_BYTES: usize = 256 << 10;
 
-/// Calls to one receiver from which on others go first: one that does not answer holds up itself alone.
-const CALLS_OF_ONE_MAX: usize = 8;
+/// Most large bodies that are sent at one time: they share the memory budget with live requests.
+const LARGE_MAX: usize = 64;
 
-/// When a notice is told again whose teller has vanished.
-const AGAIN: Duration = Duration::from_secs(60);
+/// When a store that failed is asked again.
+const STORE_RETRY: Duration = Duration::from_secs(5);
 
-/// Shortest time between two looks at what there is to tell.
+/// Shortest time between two searches for new webhooks.
 const LOOK: Duration = Duration::from_millis(50);
 
 /// Longest time without one.
 const LOOK_MAX: Duration = Duration::from_secs(60);
+
+/// Longest pause between two attempts, whatever `Retry-After` asks for.
+const PAUSE_MAX: Duration = Duration::from_secs(86_400);
 
 /// The pauses between tries that the standard recommends: three days together. What there is to tell of a job is deleted with
 /// it, if that is earlier.
@@ -100,65 +113,46 @@ pub(super) fn check(url: &str, jobs: &Jobs) -> Result<(), Rejection> {
     allowed.map(drop).map_err(|why| Rejection::bad_request(format!("webhook: {why}")))
 }
 
-/// What became of a try.
+/// What became of an attempt.
 #[derive(Debug, PartialEq, Eq)]
 enum Delivery {
-    Yes,
-    /// It wants to hear no more.
-    Never,
-    No {
+    Accepted,
+    /// The receiver wants no further attempt.
+    Gone,
+    /// The cause needs a person, who may remove it before the next attempt.
+    Rejected(String),
+    Failed {
         why: String,
         again_in: Option<Duration>,
     },
 }
 
-/// Tells what there is to tell. Never ends.
+/// Sends webhooks. Never ends.
 pub(super) async fn tell(shared: &Shared, jobs: &Jobs) {
     let mut changes = jobs.store.changes();
-    let mut calls = FuturesUnordered::new();
-    // Calls that run, by the beginning of their URLs.
-    let mut busy: BTreeMap<String, usize> = BTreeMap::new();
-    let mut look_at = Instant::now();
+    let large = Semaphore::new(LARGE_MAX);
+    let (mut queue, mut requests) = (Queue::default(), FuturesUnordered::new());
+    let (mut seen, mut look_at) = (0, Instant::now());
     loop {
-        if calls.len() < CALLS_MAX && look_at <= Instant::now() {
-            let full = busy.iter().filter(|(_, calls)| **calls >= CALLS_OF_ONE_MAX);
-            let full = full.map(|(receiver, _)| receiver.clone()).collect();
-            let due = match jobs.store.notices(None, now(), after(AGAIN), full, Vec::new()).await {
-                Ok((notices, next)) => {
-                    let due = next.map(|next| Duration::from_millis(next.saturating_sub(now())));
-                    let due =
-                        if notices.is_empty() { due.unwrap_or(LOOK_MAX).max(LOOK) } else { Duration::ZERO };
-                    for notice in notices {
-                        let receiver = receiver(&notice.url).to_owned();
-                        *busy.entry(receiver.clone()).or_default() += 1;
-                        calls.push(async move {
-                            one(shared, jobs, &notice).await;
-                            receiver
-                        });
-                    }
-                    due.min(LOOK_MAX)
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "webhooks wait: the job store does not respond");
-                    LOOK_MAX
-                }
-            };
-            look_at = Instant::now() + due;
-            continue;
+        if look_at <= Instant::now() {
+            let pause = load(jobs, &mut seen, &mut queue).await;
+            look_at = Instant::now() + pause;
         }
-        // Past a receiver that takes no more, each look reads all that waits for it.
-        let is_full = busy.values().any(|calls| *calls >= CALLS_OF_ONE_MAX);
-        let soon = Instant::now() + if is_full { LOOK * 20 } else { LOOK };
+        let at = Instant::now();
+        while let Some(entry) = queue.start(at) {
+            let large = &large;
+            requests.push(async move { (entry, attempt(shared, jobs, entry.id, large).await) });
+        }
+        let wake_at = queue.next_wake(at).map_or(look_at, |wake_at| wake_at.min(look_at));
+        let soon = at + LOOK;
         tokio::select! {
-            Some(receiver) = calls.next() => {
-                let left = busy.remove(&receiver).unwrap_or_default().saturating_sub(1);
-                if left > 0 {
-                    busy.insert(receiver, left);
+            Some((entry, pause)) = requests.next() => {
+                queue.finish(entry);
+                if let Some(pause) = pause {
+                    queue.add(entry, Instant::now() + pause);
                 }
-                // There may be more for the same one.
-                look_at = look_at.min(soon);
             }
-            () = sleep_until(look_at), if calls.len() < CALLS_MAX => {}
+            () = sleep_until(wake_at) => {}
             // Whatever was missed is in the store. Several changes are looked for at once.
             _ = changes.recv(), if soon < look_at => {
                 look_at = soon;
@@ -168,60 +162,106 @@ pub(super) async fn tell(shared: &Shared, jobs: &Jobs) {
     }
 }
 
-/// Scheme, host and port of a URL.
-fn receiver(url: &str) -> &str {
-    let host_at = url.find("://").map_or(0, |at| at + 3);
-    let end = url[host_at..].find(['/', '?', '#']).map_or(url.len(), |at| host_at + at);
-    &url[..end]
+/// Queues some of the webhooks that were stored after the notice `seen`. Returns the time until the next search.
+async fn load(jobs: &Jobs, seen: &mut i64, queue: &mut Queue) -> Duration {
+    match jobs.store.webhooks(*seen).await {
+        Ok((added, last)) => {
+            let (at, now) = (Instant::now(), now());
+            for PendingWebhook { id, url, due_at } in added {
+                let pause = Duration::from_millis(due_at.saturating_sub(now)).min(PAUSE_MAX);
+                queue.add(Entry { id, to: Address::of(&url) }, at + pause);
+            }
+            if std::mem::replace(seen, last) == last { LOOK_MAX } else { Duration::ZERO }
+        }
+        Err(error) => {
+            tracing::warn!(%error, "webhooks wait: the job store does not respond");
+            STORE_RETRY
+        }
+    }
 }
 
 fn after(time: Duration) -> UnixMs {
     now().saturating_add(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
 }
 
-async fn one(shared: &Shared, jobs: &Jobs, notice: &Notice) {
-    let Notice { id, job, url, attempt, is_end } = notice;
-    if *is_end && !job.status.is_final() {
+/// Makes one attempt, and returns the time until the next one, if there is one.
+async fn attempt(shared: &Shared, jobs: &Jobs, id: i64, large: &Semaphore) -> Option<Duration> {
+    let notice = match jobs.store.begin_notice(id).await {
+        Ok(notice) => notice?,
+        Err(error) => {
+            tracing::warn!(%error, "a webhook waits: the job store does not respond");
+            return Some(STORE_RETRY);
+        }
+    };
+    let pause = if notice.is_end && !notice.job.status.is_final() {
         // It runs again: its next end has a notice of its own.
-        if let Err(error) = jobs.store.settle(*id, None).await {
-            tracing::debug!(job = %job.id, %error, "an old notice stays");
-        }
-        return;
-    }
-    let allowed = allowed_url(url, &jobs.config.load().webhook_hosts);
-    let told = match allowed {
-        Ok(to) => {
-            post(shared, jobs, notice, to).await.unwrap_or_else(|why| Delivery::No { why, again_in: None })
-        }
-        // The settings have changed since it was handed in, and may change again.
-        Err(why) => Delivery::No { why, again_in: None },
+        None
+    } else {
+        // The settings may have changed since it was submitted, and may change again.
+        let allowed = allowed_url(&notice.url, &jobs.config.load().webhook_hosts);
+        let delivery = match allowed {
+            Ok(to) => post(shared, jobs, &notice, to, large).await,
+            Err(why) => Ok(Delivery::Rejected(why)),
+        };
+        record(jobs, &notice, delivery.unwrap_or_else(|why| Delivery::Failed { why, again_in: None }))
     };
-    let again_at = match told {
-        Delivery::Yes | Delivery::Never => {
-            jobs.webhook_failures().succeeded(receiver(url));
-            None
-        }
-        Delivery::No { why, again_in } => {
-            let pause = PAUSES_S.get(*attempt as usize - 1).map(|seconds| Duration::from_secs(*seconds));
-            tracing::warn!(job = %job.id, url, attempt, why, "a webhook was not delivered");
-            // Without the path and the query, which can hold a client's secret.
-            jobs.webhook_failures().failed(
-                receiver(url),
-                &why,
-                *attempt,
-                pause.unwrap_or_default(),
-                Instant::now(),
-            );
-            pause.map(|pause| after(pause.max(again_in.unwrap_or_default())))
-        }
-    };
-    if let Err(error) = jobs.store.settle(*id, again_at).await {
-        tracing::warn!(job = %job.id, %error, "a webhook may be sent twice: the job store does not respond");
+    if let Err(error) = jobs.store.settle(id, pause.map(after)).await {
+        tracing::warn!(job = %notice.job.id, %error, "a webhook may be sent twice: the job store does not respond");
     }
+    pause
 }
 
-async fn post(shared: &Shared, jobs: &Jobs, notice: &Notice, to: Url) -> Result<Delivery, String> {
-    let body = body(jobs, notice).await.map_err(|error| error.to_string())?;
+/// Reports the outcome of an attempt, and returns the time until the next one, if there is one.
+fn record(jobs: &Jobs, notice: &Notice, delivery: Delivery) -> Option<Duration> {
+    let Notice { job, url, attempt, .. } = notice;
+    let usual = PAUSES_S.get(*attempt as usize - 1).map(|seconds| Duration::from_secs(*seconds));
+    let (reason, is_rejection, pause) = match delivery {
+        Delivery::Accepted => {
+            jobs.webhook_failures().succeeded(url);
+            return None;
+        }
+        Delivery::Gone => (format!("it responded with {}", StatusCode::GONE), true, None),
+        Delivery::Rejected(why) => (why, true, usual),
+        Delivery::Failed { why, again_in } => {
+            (why, false, usual.map(|pause| again_in.unwrap_or_default().clamp(pause, PAUSE_MAX)))
+        }
+    };
+    // A webhook is deleted with its job.
+    let pause = pause.filter(|pause| job.expires_at.is_none_or(|at| after(*pause) < at));
+    let (job, is_given_up) = (job.name().to_string(), pause.is_none());
+    tracing::warn!(
+        job,
+        to = server_of(url),
+        attempt,
+        why = reason,
+        is_given_up,
+        "a webhook was not delivered"
+    );
+    let failure = Failure { url, job: &job, reason: &reason, attempt: *attempt, is_rejection, pause };
+    jobs.webhook_failures().failed(failure, Instant::now());
+    pause
+}
+
+async fn post(
+    shared: &Shared,
+    jobs: &Jobs,
+    notice: &Notice,
+    to: Url,
+    large: &Semaphore,
+) -> Result<Delivery, String> {
+    let read = || async { body(jobs, notice).await.map_err(|error| error.to_string()) };
+    let mut body = read().await?;
+    let _permit = if body.len() < LARGE_BYTES {
+        None
+    } else if let Ok(permit) = large.try_acquire() {
+        Some(permit)
+    } else {
+        // It does not wait in memory.
+        drop(body);
+        let permit = large.acquire().await.ok();
+        body = read().await?;
+        permit
+    };
     let _room = shared.bodies.reserve(body.len()).map_err(|fault| fault.message)?;
     let id = message_id(notice);
     let timestamp = now() / 1000;
@@ -241,30 +281,24 @@ async fn post(shared: &Shared, jobs: &Jobs, notice: &Notice, to: Url) -> Result<
     Ok(judge(&response))
 }
 
-/// The same whichever gateway tells it: one that takes a job over tells its start again. Each end of a job that ran again is
-/// another one.
-fn message_id(Notice { job, is_end, .. }: &Notice) -> String {
-    if *is_end {
-        format!("msg_{}_{}", job.name(), job.ended_at.unwrap_or_default())
-    } else {
-        format!("msg_{}_start", job.name())
-    }
+/// The same whichever gateway sends it: one that takes a job over may report its start and its end again. The end after a
+/// manual retry is another event.
+fn message_id(Notice { job, is_end, retried_at, .. }: &Notice) -> String {
+    if *is_end { format!("msg_{}_{retried_at}", job.name()) } else { format!("msg_{}_start", job.name()) }
 }
 
 fn judge(response: &Response<()>) -> Delivery {
-    match response.status() {
-        status if status.is_success() => Delivery::Yes,
-        StatusCode::GONE => Delivery::Never,
-        status if status.is_redirection() => {
-            let why = format!(
-                "it responded with {status}, and no redirect is followed: name the address that it leads to"
-            );
-            Delivery::No { why, again_in: None }
-        }
-        status => Delivery::No {
-            why: format!("it responded with {status}"),
-            again_in: lineside_http::retry_after(response.headers()),
-        },
+    let status = response.status();
+    let why = format!("it responded with {status}");
+    let is_passing = matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
+    match status {
+        _ if status.is_success() => Delivery::Accepted,
+        StatusCode::GONE => Delivery::Gone,
+        _ if status.is_redirection() => Delivery::Rejected(format!(
+            "{why}, and no redirect is followed: name the address that it leads to"
+        )),
+        _ if status.is_client_error() && !is_passing => Delivery::Rejected(why),
+        _ => Delivery::Failed { why, again_in: lineside_http::retry_after(response.headers()) },
     }
 }
 
@@ -320,17 +354,6 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_counted_by_host_and_port() {
-        for (url, of) in [
-            ("http://mes.lan:81/done?part=7", "http://mes.lan:81"),
-            ("https://mes.lan", "https://mes.lan"),
-            ("http://[::1]?x=/", "http://[::1]"),
-        ] {
-            assert_eq!(receiver(url), of);
-        }
-    }
-
-    #[test]
     fn a_signature_is_the_one_of_the_standard() {
         let home = tempfile::tempdir().expect("a directory");
         let file = home.path().join("webhook.key");
@@ -349,9 +372,15 @@ mod tests {
     #[test]
     fn only_what_was_taken_is_not_told_again() {
         let told = |status: u16| judge(&Response::builder().status(status).body(()).expect("a status"));
-        assert_eq!([told(200), told(204), told(410)], [Delivery::Yes, Delivery::Yes, Delivery::Never]);
-        for status in [301, 400, 500, 503] {
-            assert!(matches!(told(status), Delivery::No { .. }), "{status}");
+        assert_eq!(
+            [told(200), told(204), told(410)],
+            [Delivery::Accepted, Delivery::Accepted, Delivery::Gone]
+        );
+        for status in [301, 400, 404] {
+            assert!(matches!(told(status), Delivery::Rejected(_)), "{status}");
+        }
+        for status in [429, 500, 503] {
+            assert!(matches!(told(status), Delivery::Failed { .. }), "{status}");
         }
     }
 }

@@ -254,3 +254,25 @@ async fn traces_are_retried_over_https_with_the_headers_of_their_file() {
     );
     assert_eq!(collector.told().await, rejected);
 }
+
+#[tokio::test]
+async fn the_output_event_has_the_output_and_a_job_without_one_has_no_such_event() {
+    let mut receiver = Receiver::with(&[]).await;
+    let plant = Plant::with(receiver.listed());
+    let mut caller = plant.gate.caller().await;
+    let url = format!("http://{}/", receiver.address);
+    let mut last = Value::Null;
+    for (event, x, status) in [
+        ("logs", json!([[1, 2]]), "succeeded"),
+        ("output", json!("x"), "failed"),
+        ("output", json!([[1, 2]]), "succeeded"),
+    ] {
+        let job =
+            json!({"model": "echo", "input": {"x": x}, "webhook": url, "webhook_events_filter": [event]});
+        last = caller.post_with("/v1/predictions", &[("Prefer", "wait")], job.to_string()).await.json();
+        assert_eq!(last["status"], status);
+    }
+    let told = receiver.told().await;
+    let event: Value = serde_json::from_str(told.split_once("\r\n\r\n").unwrap().1).unwrap();
+    assert_eq!((&event["id"], &event["output"]), (&last["id"], &last["output"]));
+}

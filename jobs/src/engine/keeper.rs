@@ -7,7 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::Duration,
 };
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
@@ -28,7 +28,7 @@ use super::{
     rules::{self, Found, Next},
 };
 use crate::{
-    Answer, Job, JobId, JobStore as _, SqliteStore, Status, StoreError, UnixMs,
+    Answer, Job, JobId, JobStore as _, SqliteStore, Status, StoreError, UnixMs, now,
     sqlite::{CopyState, Payload},
 };
 
@@ -470,9 +470,4 @@ async fn news(changes: &mut Receiver<Arc<Job>>) {
     let _ = tokio::time::timeout(LOOK, ended).await;
     // What came together is told together.
     while changes.recv().now_or_never().is_some_and(|change| !matches!(change, Err(RecvError::Closed))) {}
-}
-
-pub(super) fn now() -> UnixMs {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }

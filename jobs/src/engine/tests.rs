@@ -143,7 +143,7 @@ impl Member {
     }
 
     fn on(disk: Arc<tempfile::TempDir>, number: u8, servers: &Arc<Servers>) -> Self {
-        Self::at(super::keeper::now(), disk, number, servers)
+        Self::at(crate::now(), disk, number, servers)
     }
 
     /// One that was started at this time.
@@ -163,12 +163,12 @@ impl Member {
     }
 
     async fn submit(&self, body: Vec<u8>) -> Result<Job, StoreError> {
-        self.keeper.store().submit(job(body), super::keeper::now()).await
+        self.keeper.store().submit(job(body), crate::now()).await
     }
 
     /// A job that does not run within the next hour.
     async fn submit_for_later(&self) -> JobId {
-        let now = super::keeper::now();
+        let now = crate::now();
         let job = NewJob { scheduled_at: Some(now + HOUR), ..job(vec![1]) };
         self.keeper.store().submit(job, now).await.unwrap().id
     }
@@ -182,7 +182,7 @@ impl Member {
 
     /// Runs the next job, and gives what it was to send.
     async fn run_one(&self) -> Option<Bytes> {
-        let now = super::keeper::now();
+        let now = crate::now();
         let claim = self.keeper.store().claim("press".to_owned(), now, now + 30_000).await.unwrap()?;
         let answer = Answer { status: 200, headers: Vec::new(), body: claim.request.body.clone() };
         self.keeper.store().end(claim.ticket, Ended::Succeeded(answer), now).await.unwrap();
@@ -342,9 +342,9 @@ async fn a_failed_job_can_run_again_and_its_second_end_counts() {
     let servers = Arc::new(Servers::default());
     let press = Member::new(1, &servers);
     let job = press.submit(vec![1]).await.unwrap();
-    press.keeper.store().cancel(job.id, super::keeper::now()).await.unwrap();
+    press.keeper.store().cancel(job.id, crate::now()).await.unwrap();
     press.settle().await;
-    press.keeper.store().retry(job.id, super::keeper::now()).await.unwrap();
+    press.keeper.store().retry(job.id, crate::now()).await.unwrap();
     press.settle().await;
     assert!(press.run_one().await.is_some());
     press.settle().await;
@@ -357,9 +357,9 @@ async fn a_job_that_ends_at_once_when_it_runs_again_keeps_its_new_answer() {
     let servers = Arc::new(Servers::default());
     let press = Member::new(1, &servers);
     let job = press.submit(vec![1]).await.unwrap();
-    press.keeper.store().cancel(job.id, super::keeper::now()).await.unwrap();
+    press.keeper.store().cancel(job.id, crate::now()).await.unwrap();
     press.settle().await;
-    press.keeper.store().retry(job.id, super::keeper::now()).await.unwrap();
+    press.keeper.store().retry(job.id, crate::now()).await.unwrap();
     assert!(press.run_one().await.is_some());
     press.settle().await;
     for member in [&press, &Member::new(2, &servers)] {
@@ -389,7 +389,7 @@ async fn an_end_that_cannot_be_told_holds_up_no_other_job() {
 async fn what_ended_elsewhere_is_not_ended_by_the_clock_of_a_member_that_comes_back() {
     let servers = Arc::new(Servers::default());
     let [press, weld] = [1, 2].map(|number| Member::new(number, &servers));
-    let now = super::keeper::now();
+    let now = crate::now();
     let ran = press.submit(vec![1]).await.unwrap().id;
     let begun = now - 48 * HOUR;
     press.keeper.store().claim("press".to_owned(), begun, begun + 30_000).await.unwrap().unwrap();
@@ -442,7 +442,7 @@ async fn a_job_that_failed_elsewhere_and_was_run_again_is_taken_over_once_more()
     let [press, weld] = [1, 2].map(|number| Member::new(number, &servers));
     let job = press.submit(vec![1]).await.unwrap();
     lose(&servers, 1, &[&weld]).await;
-    let now = super::keeper::now();
+    let now = crate::now();
     let claim = weld.keeper.store().claim("press".to_owned(), now, now + 30_000).await.unwrap().unwrap();
     let failed = Ended::Failed { reason: "no input".to_owned(), answer: None };
     weld.keeper.store().end(claim.ticket, failed, now).await.unwrap();
@@ -472,6 +472,30 @@ async fn a_job_whose_caller_left_while_it_was_stored_is_copied_all_the_same() {
 }
 
 #[tokio::test]
+async fn a_takeover_keeps_what_names_the_end_of_a_job_and_a_manual_retry_changes_it() {
+    let servers = Arc::new(Servers::default());
+    let [press, weld] = [1, 2].map(|number| Member::new(number, &servers));
+    let last_end = async |member: &Member| {
+        let store = member.keeper.store();
+        let notice = store.begin_notice(store.webhooks(0).await.unwrap().1).await.unwrap().unwrap();
+        (notice.job.name(), notice.retried_at)
+    };
+    let webhook = Some(crate::Webhook { at_end: true, ..crate::Webhook::default() });
+    let store = press.keeper.store();
+    let id = store.submit(NewJob { webhook, ..job(vec![1]) }, crate::now()).await.unwrap().id;
+    store.cancel(id, crate::now()).await.unwrap();
+    let cancelled = last_end(&press).await;
+    press.settle().await;
+    store.retry(id, crate::now()).await.unwrap();
+    press.settle().await;
+    press.run_one().await.unwrap();
+    lose(&servers, 1, &[&weld]).await;
+    weld.run_one().await.unwrap();
+    assert_eq!(last_end(&weld).await, last_end(&press).await);
+    assert_ne!(last_end(&weld).await, cancelled);
+}
+
+#[tokio::test]
 async fn a_member_that_comes_back_while_its_jobs_are_taken_over_keeps_the_others() {
     let servers = Arc::new(Servers::default());
     let [press, weld] = [1, 2].map(|number| Member::new(number, &servers));
@@ -495,7 +519,7 @@ async fn a_member_that_comes_back_while_its_jobs_are_taken_over_keeps_the_others
 async fn what_was_taken_before_there_were_servers_is_copied_once_there_are() {
     let servers = Arc::new(Servers::default());
     let disk = Arc::new(tempfile::tempdir().unwrap());
-    let press = Member::without_copies(super::keeper::now(), disk, 1, &servers);
+    let press = Member::without_copies(crate::now(), disk, 1, &servers);
     let jobs = [press.submit(vec![1]).await.unwrap(), press.submit(vec![2]).await.unwrap()];
     assert_eq!((jobs[0].copies, servers.count("")), (0, 0));
     assert_eq!(press.run_one().await, Some(vec![1].into()));
@@ -519,7 +543,7 @@ async fn what_was_taken_before_there_were_servers_is_copied_once_there_are() {
 async fn a_job_that_is_being_taken_when_copying_begins_is_copied() {
     let servers = Arc::new(Servers::default());
     let disk = Arc::new(tempfile::tempdir().unwrap());
-    let press = Member::without_copies(super::keeper::now(), disk, 1, &servers);
+    let press = Member::without_copies(crate::now(), disk, 1, &servers);
     // Its body takes a while to write.
     let mut taken = Box::pin(press.submit(vec![1; 1_300_000]));
     assert!((&mut taken).now_or_never().is_none());
@@ -537,7 +561,7 @@ async fn jobs_that_earlier_servers_had_are_given_to_new_ones() {
     let disk = Arc::clone(&press.disk);
     drop(press);
     // Meanwhile the settings named none.
-    let press = Member::without_copies(super::keeper::now(), disk, 1, &servers);
+    let press = Member::without_copies(crate::now(), disk, 1, &servers);
     assert!(press.keeper.store().was_copied());
     press.keeper.begin_late().await.unwrap();
     press.settle().await;
@@ -576,7 +600,7 @@ async fn a_member_that_was_off_for_a_month_or_more_runs_nothing_twice() {
     for (days, expected) in [(30, Status::Succeeded), (36, Status::Failed)] {
         let servers = Arc::new(Servers::default());
         let disk = Arc::new(tempfile::tempdir().unwrap());
-        let now = super::keeper::now();
+        let now = crate::now();
         let then = now - days * DAY;
         let press = Member::at(then, Arc::clone(&disk), 1, &servers);
         let store = press.keeper.store();
@@ -605,7 +629,7 @@ async fn a_member_that_was_off_for_a_month_or_more_runs_nothing_twice() {
 #[tokio::test]
 async fn a_member_whose_store_was_damaged_takes_its_jobs_back_also_after_a_further_start() {
     let servers = Arc::new(Servers::default());
-    let now = super::keeper::now();
+    let now = crate::now();
     let press = Member::at(now - HOUR, Arc::new(tempfile::tempdir().unwrap()), 1, &servers);
     let lost = press.keeper.store().submit(job(vec![1]), now - HOUR).await.unwrap().id;
     let disk = Arc::clone(&press.disk);
@@ -623,7 +647,7 @@ async fn a_member_whose_store_was_damaged_takes_its_jobs_back_also_after_a_furth
 #[tokio::test]
 async fn what_has_expired_while_the_servers_were_off_is_forgotten_there() {
     let servers = Arc::new(Servers::default());
-    let now = super::keeper::now();
+    let now = crate::now();
     let then = now - 3 * DAY;
     let press = Member::at(then - HOUR, Arc::new(tempfile::tempdir().unwrap()), 1, &servers);
     let store = press.keeper.store();

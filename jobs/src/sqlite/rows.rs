@@ -19,11 +19,6 @@ pub(super) fn sql(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// Where a priority stands in the queue: 1 first, 0 last.
-pub(super) fn rank(priority: u8) -> i64 {
-    if priority == 0 { 256 } else { i64::from(priority) }
-}
-
 pub(super) fn job(member: NodeId, row: &Row<'_>) -> rusqlite::Result<Job> {
     let time = |column: usize| row.get::<_, Option<i64>>(column).map(|time| time.map(i64::cast_unsigned));
     let status: String = row.get(4)?;

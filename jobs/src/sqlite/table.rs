@@ -8,6 +8,7 @@ mod lists;
 mod notices;
 mod payloads;
 mod queue;
+mod turns;
 
 use std::{
     collections::BTreeSet,
@@ -57,6 +58,7 @@ pub(super) struct Table {
     member: NodeId,
     limits: Limits,
     used: Usage,
+    cursors: turns::Cursors,
     /// What commits are kept over now.
     keep: Keep,
     /// The number of the latest change. It begins with the time: a new file in place of a damaged one goes on behind it.
@@ -121,6 +123,7 @@ impl Table {
             member,
             limits,
             used,
+            cursors: turns::Cursors::default(),
             keep: Keep::OverPowerCut,
             change: change.cast_unsigned().max(changes_since(now)),
             seen_at: (change != 0).then_some(change.cast_unsigned() >> CHANGES_BITS),
@@ -138,6 +141,7 @@ impl Table {
             member: self.member,
             limits: self.limits,
             used: Usage::default(),
+            cursors: turns::Cursors::default(),
             keep: self.keep,
             change: self.change,
             seen_at: self.seen_at,
@@ -213,7 +217,7 @@ impl Table {
     }
 
     /// Whether another job with so many bytes fits.
-    fn check_room(&self, bytes: u64) -> Result<(), StoreError> {
+    pub(super) fn check_room(&self, bytes: u64) -> Result<(), StoreError> {
         let Limits { jobs_max, bytes_max, free_percent, .. } = self.limits;
         if self.used.jobs >= jobs_max {
             return Err(StoreError::Full(format!("it keeps {jobs_max} jobs at most")));

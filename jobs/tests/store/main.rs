@@ -2,7 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
+mod clock;
 mod shelf;
+mod turns;
 
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ async fn a_job_is_taken_out_run_and_its_answer_kept_byte_for_byte() {
     let handed_in = shelf.submit(job("press")).await;
     assert_eq!(handed_in.status, Status::Waiting);
     assert_eq!(shelf.get(handed_in.id).await.ahead, Some(0));
-    assert_eq!(shelf.store.models().await.unwrap(), ["press"]);
+    assert_eq!(shelf.store.models().await.unwrap(), [("press".to_owned(), 0)]);
 
     let claim = shelf.claim("press", 1).await.unwrap();
     assert_eq!(claim.request, job("press").request);
@@ -186,8 +188,7 @@ async fn a_list_has_the_latest_first_and_goes_on_where_it_stopped() {
 #[tokio::test]
 async fn who_wants_to_be_told_is_told_until_it_has_answered() {
     let shelf = Shelf::new();
-    let webhook =
-        Webhook { url: "http://mes.lan/done".to_owned(), broker: None, at_start: false, at_end: true };
+    let webhook = Webhook { url: "http://mes.lan/done".to_owned(), at_end: true, ..Webhook::default() };
     shelf.submit(NewJob { webhook: Some(webhook), ..job("press") }).await;
     let claim = shelf.claim("press", 0).await.unwrap();
     assert_eq!(shelf.notices(0).await, (Vec::new(), None));
@@ -203,32 +204,19 @@ async fn who_wants_to_be_told_is_told_until_it_has_answered() {
 }
 
 #[tokio::test]
-async fn a_receiver_that_has_enough_to_do_keeps_nobody_else_waiting() {
-    let shelf = Shelf::new();
-    for url in ["http://slow.lan/done", "http://mes.lan/done"] {
-        let webhook = Webhook { url: url.to_owned(), broker: None, at_start: true, at_end: false };
-        shelf.submit(NewJob { webhook: Some(webhook), ..job("press") }).await;
-        shelf.claim("press", 0).await.unwrap();
-    }
-    let others =
-        shelf.store.notices(None, 0, SECOND, vec!["http://slow.lan".to_owned()], Vec::new()).await.unwrap().0;
-    assert_eq!(others.iter().map(|notice| notice.url.as_str()).collect::<Vec<_>>(), ["http://mes.lan/done"]);
-    assert_eq!(shelf.notices(0).await.0[0].url, "http://slow.lan/done");
-}
-
-#[tokio::test]
 async fn what_a_broker_carries_waits_for_that_broker_alone() {
     let shelf = Shelf::new();
     for broker in [None, Some("line-4"), Some("mes")] {
         let (url, broker) = ("somewhere".to_owned(), broker.map(ToOwned::to_owned));
-        let webhook = Webhook { url, broker, at_start: true, at_end: false };
+        let webhook = Webhook { url, broker, at_start: true, ..Webhook::default() };
         shelf.submit(NewJob { webhook: Some(webhook), ..job("press") }).await;
         shelf.claim("press", 0).await.unwrap();
     }
-    assert_eq!(shelf.notices(0).await.0.len(), 1);
+    let (webhooks, last) = shelf.store.webhooks(0).await.unwrap();
+    assert_eq!(webhooks.len(), 1);
+    assert_eq!(shelf.store.webhooks(last).await.unwrap(), (Vec::new(), last));
     for broker in ["line-4", "mes"] {
-        let told =
-            shelf.store.notices(Some(broker.to_owned()), 0, SECOND, Vec::new(), Vec::new()).await.unwrap();
+        let told = shelf.store.notices(Some(broker.to_owned()), 0, SECOND, Vec::new()).await.unwrap();
         assert_eq!((told.0.len(), told.1), (1, Some(SECOND)), "{broker}");
     }
 }
@@ -472,7 +460,7 @@ async fn after_a_restart_jobs_go_on_and_those_of_a_month_ago_do_not_run_twice() 
 async fn jobs_of_earlier_formats_run_on() {
     let without_copies = "DROP INDEX jobs_by_copy; DROP INDEX jobs_by_name; ALTER TABLE jobs DROP COLUMN copy; \
                           ALTER TABLE jobs DROP COLUMN copies; ALTER TABLE jobs DROP COLUMN known_as";
-    let without_brokers = "DROP INDEX notices_by_time; ALTER TABLE jobs DROP COLUMN broker; \
+    let without_brokers = "DROP INDEX notices_by_time; DROP INDEX jobs_by_source; ALTER TABLE jobs DROP COLUMN broker; \
                            ALTER TABLE notices DROP COLUMN broker; CREATE INDEX notices_by_time ON notices (due_at)";
     for (format, lacked) in
         [(3, without_copies.to_owned()), (2, format!("{without_copies}; {without_brokers}"))]

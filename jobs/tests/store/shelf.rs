@@ -65,7 +65,7 @@ impl Shelf {
 
     /// What is to be told now, to be given again after a second.
     pub(crate) async fn notices(&self, now: UnixMs) -> (Vec<Notice>, Option<UnixMs>) {
-        self.store.notices(None, now, now + 1000, Vec::new(), Vec::new()).await.unwrap()
+        self.store.notices(None, now, now + 1000, Vec::new()).await.unwrap()
     }
 
     pub(crate) async fn list(&self, page: Page) -> Vec<JobId> {

@@ -4,11 +4,13 @@
 //! roster ──► survey ─┬─► versions ──────┐
 //! request counters ──┴─► rejections ────┼─► diagnostics ─► gossip ─► Roster::diagnostics ─► status, web UI, metrics
 //! job store, webhooks ─► waiting_jobs ──┤
+//! folders, brokers ────► brokers ───────┤
 //! upstreams and routes ► upstreams ─────┘
 //! ```
 //!
 //! This file is the driver; the modules are pure.
 
+pub(super) mod brokers;
 mod rejections;
 mod survey;
 mod upstreams;
@@ -86,13 +88,14 @@ impl HealthMonitor {
         loop {
             sleep(JOBS_INTERVAL).await;
             let Some(jobs) = gateway.jobs() else { continue };
-            let webhooks = jobs.failing_webhooks().into_iter().map(|(receiver, reason)| Diagnostic {
+            let webhooks = jobs.failing_webhooks().into_iter().map(|message| Diagnostic {
                 severity: Severity::Warning,
                 about: subject::WEBHOOKS.to_owned(),
                 model: None,
-                message: format!("webhooks to {receiver} keep failing ({reason}): check the receiver"),
+                message,
             });
             self.publish(subject::WEBHOOKS, webhooks.collect());
+            self.publish(problem::BROKERS, brokers::diagnostics(&jobs.brokers()));
             // The runner logs a store that fails; the last result stays.
             let Ok(mut wanted) = jobs.waiting_models().await else { continue };
             // Such jobs wait for their turn at a target, or for an upstream whose problem is reported already.

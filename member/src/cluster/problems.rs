@@ -8,7 +8,7 @@ use lineside_node::Node;
 use lineside_wire::problem;
 use tokio::time::{Instant, sleep};
 
-use super::local_member::LocalMember;
+use super::{health::brokers, local_member::LocalMember};
 use crate::{authority::ca_worker::CaHandle, engine::LocalServer, models::SharingProblem};
 
 /// How often it is looked whether something has changed; the authority is looked at as often.
@@ -63,15 +63,7 @@ impl Problems {
         Some(format!("job replication: {problem}"))
     }
 
-    /// The first that something is wrong with, and how many more there are.
     fn brokers(&self) -> Option<String> {
-        let brokers = self.gateway.as_ref()?.jobs()?.brokers();
-        let mut wrong = brokers.into_iter().filter_map(|broker| Some((broker.name, broker.problem?)));
-        let (name, problem) = wrong.next()?;
-        let more = match wrong.count() {
-            0 => String::new(),
-            more => format!(", and {more} more (`lineside jobs` lists them)"),
-        };
-        Some(format!("no requests come from {name}: {problem}{more}"))
+        brokers::first_problem(&self.gateway.as_ref()?.jobs()?.brokers())
     }
 }

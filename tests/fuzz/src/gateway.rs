@@ -20,3 +20,8 @@ pub fn responses(bytes: &[u8]) {
 pub fn completions(bytes: &[u8]) {
     lineside_gateway::fuzzing::completions(bytes);
 }
+
+/// The input file of a batch. It is part of the target `openai`.
+pub fn batch_file(bytes: &[u8]) {
+    lineside_gateway::fuzzing::batch_file(bytes);
+}

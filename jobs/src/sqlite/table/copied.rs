@@ -188,7 +188,8 @@ impl Table {
                 // this member.
                 table.run(
                     "INSERT INTO notices (seq, is_end, due_at, broker) SELECT seq, 1, ?2, broker FROM jobs \
-                     WHERE number = ?1 AND webhook IS NOT NULL AND webhook_at_end AND (broker IS NOT NULL OR ?3)",
+                     WHERE number = ?1 AND webhook IS NOT NULL AND webhook_at_end AND NOT webhook_output_only \
+                     AND (broker IS NOT NULL OR ?3)",
                     params![id.number.cast_signed(), sql(now), end.status == Status::Canceled],
                 )?;
             }
@@ -240,12 +241,16 @@ impl Table {
     ) -> Result<Option<NewJob>, StoreError> {
         let Some(job) = self.row(id)? else { return Ok(None) };
         let (idempotency_key, webhook) = self.db.query_row(
-            "SELECT idempotency_key, webhook, broker, webhook_at_start, webhook_at_end FROM jobs WHERE number = ?1",
+            "SELECT idempotency_key, webhook, broker, webhook_at_start, webhook_at_end, webhook_output_only, \
+             retried_at FROM jobs WHERE number = ?1",
             [id.number.cast_signed()],
             |row| {
                 let url: Option<String> = row.get(1)?;
                 let (broker, at_start, at_end) = (row.get(2)?, row.get(3)?, row.get(4)?);
-                Ok((row.get(0)?, url.map(|url| Webhook { url, broker, at_start, at_end })))
+                let (output_only, retried_at) = (row.get(5)?, row.get::<_, i64>(6)?.cast_unsigned());
+                let webhook =
+                    url.map(|url| Webhook { url, broker, at_start, at_end, output_only, retried_at });
+                Ok((row.get(0)?, webhook))
             },
         )?;
         // A pause before the next try is not what its caller asked for.

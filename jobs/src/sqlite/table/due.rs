@@ -5,7 +5,7 @@ use std::time::Duration;
 use rusqlite::params;
 use tracing::info;
 
-use super::{Table, millis, rows, rows::sql};
+use super::{Limits, Table, millis, rows, rows::sql};
 use crate::{ATTEMPTS_MAX, Kind, Status, StoreError, UnixMs};
 
 /// Jobs that are looked at for one reason in one step: the others wait for the next, and live callers are not held up.
@@ -54,6 +54,45 @@ impl Table {
         }
         self.tell();
         Ok(())
+    }
+
+    /// Moves what was computed from a duration. A time that a caller named (`Not-Before`) stays.
+    pub(in crate::sqlite) fn shift(&mut self, step: i64, now: UnixMs) -> Result<(), StoreError> {
+        let Limits { results_for, failures_for, .. } = self.limits;
+        let [result_end, failure_end] =
+            [results_for, failures_for].map(|kept| sql(now.saturating_add(millis(kept))));
+        // A step back may undo a wrong clock at boot, which older rows never saw. So it moves no expiry or deadline of
+        // theirs, and only caps what is left of the retention.
+        self.atomically(|table| {
+            table.run(
+                "UPDATE jobs SET expires_at = min(expires_at + ?1, iif(status = 'failed', ?3, ?2)) \
+                 WHERE expires_at IS NOT NULL",
+                [step.max(0), result_end, failure_end],
+            )?;
+            table.run(
+                "UPDATE documents SET expires_at = min(expires_at + ?1, ?2) WHERE kind = 'file'",
+                [step.max(0), result_end.max(failure_end)],
+            )?;
+            table.run(
+                "UPDATE jobs SET cancel_at = max(cancel_at + ?1, 0) \
+                 WHERE ended_at IS NULL AND cancel_at IS NOT NULL AND (?1 > 0 OR created_at > ?2)",
+                [step, sql(now)],
+            )?;
+            for statement in [
+                "UPDATE jobs SET lease_until = max(lease_until + ?1, 0) WHERE status = 'running'",
+                "UPDATE jobs SET scheduled_at = max(scheduled_at + ?1, 0) \
+                 WHERE status IN ('delayed', 'held') AND attempt > 0",
+                "UPDATE notices SET due_at = max(due_at + ?1, 0)",
+            ] {
+                table.run(statement, [step])?;
+            }
+            Ok(())
+        })
+    }
+
+    pub(in crate::sqlite) fn keep_until(&mut self, at: UnixMs) -> Result<(), StoreError> {
+        self.run("UPDATE jobs SET expires_at = ?1 WHERE expires_at < ?1", [sql(at)])?;
+        self.run("UPDATE documents SET expires_at = ?1 WHERE expires_at < ?1", [sql(at)]).map(drop)
     }
 
     /// Keeps the answers of a batch until all of them can be fetched, and from then on as long as any answer.

@@ -30,6 +30,17 @@ const FROM_THIRD: &str = "ALTER TABLE jobs ADD COLUMN copy TEXT; ALTER TABLE job
                           CREATE INDEX jobs_by_copy ON jobs (copy, number) WHERE copy IS NOT NULL; \
                           CREATE UNIQUE INDEX jobs_by_name ON jobs (known_as) WHERE known_as IS NOT NULL";
 
+/// Columns that were added within format 4. Earlier releases ignore them, so they can still open the file. A webhook that
+/// is pending keeps its id, which had the time of the job's end.
+const ADDED_COLUMNS: &str = "BEGIN; ALTER TABLE jobs ADD COLUMN webhook_output_only INTEGER NOT NULL DEFAULT 0; \
+                             ALTER TABLE jobs ADD COLUMN retried_at INTEGER NOT NULL DEFAULT 0; \
+                             UPDATE jobs SET retried_at = ended_at WHERE ended_at IS NOT NULL AND \
+                             seq IN (SELECT seq FROM notices WHERE is_end); COMMIT";
+
+/// The index of the order of waiting jobs, likewise.
+const ADDED_INDEX: &str = "CREATE INDEX IF NOT EXISTS jobs_by_source ON jobs \
+                           (model, rank, owner, coalesce(broker, batch, ''), seq) WHERE status = 'waiting'";
+
 /// Longest file that is read whole at the start, in bytes, to find damage: a few seconds on a slow card. In a longer one it
 /// shows where it is met.
 const CHECKED_MAX: u64 = 256 << 20;
@@ -79,10 +90,16 @@ pub(super) fn connect(path: &Path, now: UnixMs) -> rusqlite::Result<Connection> 
         1 => &[FROM_FIRST, FROM_SECOND, FROM_THIRD],
         2 => &[FROM_SECOND, FROM_THIRD],
         3 => &[FROM_THIRD],
-        _ => return Ok(db),
+        _ => &[],
     };
-    let missing = missing.join("; ");
-    db.execute_batch(&format!("BEGIN; {missing}; PRAGMA user_version = {VERSION}; COMMIT"))?;
+    if !missing.is_empty() {
+        let missing = missing.join("; ");
+        db.execute_batch(&format!("BEGIN; {missing}; PRAGMA user_version = {VERSION}; COMMIT"))?;
+    }
+    if db.prepare("SELECT retried_at FROM jobs").is_err() {
+        db.execute_batch(ADDED_COLUMNS)?;
+    }
+    db.execute_batch(ADDED_INDEX)?;
     Ok(db)
 }
 

@@ -8,9 +8,6 @@ use super::{
 };
 use crate::{Job, JobId, Owner, Page, Position, Status, StoreError};
 
-/// Jobs before one in the queue that are counted: nobody needs to know it better, and a long queue slows no answer.
-const AHEAD_MAX: i64 = 10_000;
-
 /// Changes that are looked at in one step, whoever's they are.
 const CHANGES_MAX: i64 = 500;
 
@@ -19,14 +16,7 @@ impl Table {
     pub(in crate::sqlite) fn get(&mut self, id: JobId) -> Result<Option<Job>, StoreError> {
         let Some(mut job) = self.row(id)? else { return Ok(None) };
         if job.status == Status::Waiting {
-            let ahead = self.db.prepare_cached(
-                "SELECT count(*) FROM (SELECT 1 FROM jobs AS other, jobs AS own WHERE own.number = ?1 AND \
-                 other.status = 'waiting' AND other.model = own.model AND (other.rank, other.seq) < (own.rank, own.seq) \
-                 LIMIT ?2)",
-            );
-            let ahead: i64 =
-                ahead?.query_row(params![id.number.cast_signed(), AHEAD_MAX], |row| row.get(0))?;
-            job.ahead = Some(ahead.cast_unsigned());
+            job.ahead = Some(self.ahead(id, &job.model)?);
         }
         Ok(Some(job))
     }

@@ -1,12 +1,18 @@
 //! What is to be told of jobs, and to whom.
 
-use rusqlite::params;
+use rusqlite::{Params, params};
 
 use super::{JOB, Table, rows, rows::sql};
-use crate::{JobId, Notice, Owner, StoreError, UnixMs};
+use crate::{JobId, Notice, Owner, PendingWebhook, StoreError, UnixMs};
 
 /// Notices that are given at one time.
 const STEP: i64 = 8;
+
+/// Notices that are looked at in one search for new webhooks.
+const SCAN_STEP: i64 = 1000;
+
+/// Characters of a URL that are enough to tell receivers apart.
+const URL_CHARS_MAX: i64 = 1024;
 
 impl Table {
     pub(in crate::sqlite) fn owners(&self) -> Result<Vec<Owner>, StoreError> {
@@ -18,7 +24,11 @@ impl Table {
 
     /// Notes that a job runs or has ended, for who wants to be told.
     pub(super) fn notify(&mut self, id: JobId, is_end: bool, now: UnixMs) -> Result<(), StoreError> {
-        let wants = if is_end { "webhook_at_end" } else { "webhook_at_start AND attempt = 1" };
+        let wants = if is_end {
+            "webhook_at_end AND (NOT webhook_output_only OR status = 'succeeded')"
+        } else {
+            "webhook_at_start AND attempt = 1"
+        };
         self.run(
             &format!(
                 "INSERT INTO notices (seq, is_end, due_at, broker) SELECT seq, ?2, ?3, broker FROM jobs \
@@ -34,33 +44,14 @@ impl Table {
         broker: Option<&str>,
         now: UnixMs,
         again_at: UnixMs,
-        not_to: &[String],
         under_way: &[i64],
     ) -> Result<(Vec<Notice>, Option<UnixMs>), StoreError> {
-        let not_to = serde_json::to_string(not_to).expect("texts");
         let under_way = serde_json::to_string(under_way).expect("numbers");
-        let notices = {
-            let of_job: Vec<_> = JOB.split(", ").map(|column| format!("jobs.{column}")).collect();
-            let mut due = self.db.prepare_cached(&format!(
-                "SELECT {}, webhook, notices.id, is_end, notices.attempts AS told FROM notices JOIN jobs USING (seq) \
-                 WHERE notices.broker IS ?4 AND due_at <= ?1 AND \
-                 notices.id NOT IN (SELECT value FROM json_each(?5)) AND NOT EXISTS (SELECT 1 FROM json_each(?3) WHERE \
-                 substr(webhook, 1, length(value)) = value AND \
-                 substr(webhook, length(value) + 1, 1) IN ('', '/', '?', '#')) ORDER BY due_at LIMIT ?2",
-                of_job.join(", ")
-            ))?;
-            let notice = |row: &rusqlite::Row<'_>| {
-                Ok(Notice {
-                    id: row.get("id")?,
-                    job: rows::job(self.member, row)?,
-                    is_end: row.get("is_end")?,
-                    url: row.get("webhook")?,
-                    attempt: row.get::<_, u32>("told")?.saturating_add(1),
-                })
-            };
-            due.query_map(params![sql(now), STEP, not_to, broker, under_way], notice)?
-                .collect::<Result<Vec<_>, _>>()?
-        };
+        let notices = self.read_notices(
+            "notices.broker IS ?4 AND due_at <= ?1 AND notices.id NOT IN (SELECT value FROM json_each(?3)) \
+             ORDER BY due_at LIMIT ?2",
+            params![sql(now), STEP, under_way, broker],
+        )?;
         for notice in &notices {
             self.run(
                 "UPDATE notices SET due_at = ?2, attempts = attempts + 1 WHERE id = ?1",
@@ -72,6 +63,57 @@ impl Table {
             .prepare_cached("SELECT min(due_at) FROM notices WHERE broker IS ?2 AND due_at > ?1")?
             .query_row(params![sql(now), broker], |row| row.get(0))?;
         Ok((notices, next.map(i64::cast_unsigned)))
+    }
+
+    pub(in crate::sqlite) fn webhooks(
+        &self,
+        mut after: i64,
+    ) -> Result<(Vec<PendingWebhook>, i64), StoreError> {
+        // Those of brokers are read too, so that the next call starts behind them.
+        let mut added = self.db.prepare_cached(
+            "SELECT id, iif(notices.broker IS NULL, substr(webhook, 1, ?3), NULL), due_at \
+             FROM notices CROSS JOIN jobs USING (seq) WHERE id > ?1 ORDER BY id LIMIT ?2",
+        )?;
+        let mut rows = added.query([after, SCAN_STEP, URL_CHARS_MAX])?;
+        let mut webhooks = Vec::new();
+        while let Some(row) = rows.next()? {
+            after = row.get(0)?;
+            if let Some(url) = row.get::<_, Option<String>>(1)? {
+                webhooks.push(PendingWebhook {
+                    id: after,
+                    url,
+                    due_at: row.get::<_, i64>(2)?.cast_unsigned(),
+                });
+            }
+        }
+        Ok((webhooks, after))
+    }
+
+    pub(in crate::sqlite) fn begin_notice(&mut self, id: i64) -> Result<Option<Notice>, StoreError> {
+        let notice = self.read_notices("notices.id = ?1", [id])?.pop();
+        self.run("UPDATE notices SET attempts = attempts + 1 WHERE id = ?1", [id])?;
+        Ok(notice)
+    }
+
+    /// Reads notices as they are for their next attempt.
+    fn read_notices(&self, only: &str, params: impl Params) -> Result<Vec<Notice>, StoreError> {
+        let of_job: Vec<_> = JOB.split(", ").map(|column| format!("jobs.{column}")).collect();
+        let mut found = self.db.prepare_cached(&format!(
+            "SELECT {}, webhook, retried_at, notices.id, is_end, notices.attempts AS told \
+             FROM notices JOIN jobs USING (seq) WHERE {only}",
+            of_job.join(", ")
+        ))?;
+        let found = found.query_map(params, |row| {
+            Ok(Notice {
+                id: row.get("id")?,
+                job: rows::job(self.member, row)?,
+                is_end: row.get("is_end")?,
+                url: row.get("webhook")?,
+                attempt: row.get::<_, u32>("told")?.saturating_add(1),
+                retried_at: row.get::<_, i64>("retried_at")?.cast_unsigned(),
+            })
+        })?;
+        Ok(found.collect::<Result<_, _>>()?)
     }
 
     pub(in crate::sqlite) fn settle(

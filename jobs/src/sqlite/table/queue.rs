@@ -5,10 +5,11 @@ use rusqlite::{OptionalExtension as _, params};
 
 use super::{
     Body, Copied, Table, Written, millis,
-    rows::{self, rank, sql},
+    rows::{self, sql},
 };
 use crate::{
     Ended, Job, JobId, NewJob, Owner, Request, Status, StoreError, Ticket, UnixMs, head::RequestHead,
+    job::rank,
 };
 
 impl Table {
@@ -39,8 +40,8 @@ impl Table {
             table.run(
                 "INSERT INTO jobs (number, owner, model, status, rank, created_at, scheduled_at, cancel_at, \
                  idempotency_key, fingerprint, version, webhook, webhook_at_start, webhook_at_end, batch, custom_id, \
-                 change, broker) \
-                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18)",
+                 change, broker, webhook_output_only, retried_at) \
+                 VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14, ?15, ?16, ?17, ?18, ?19, ?20)",
                 params![
                     id.number.cast_signed(),
                     job.owner.as_bytes(),
@@ -60,6 +61,8 @@ impl Table {
                     job.part_of.as_ref().map(|(_, name)| name),
                     sql(change),
                     webhook.and_then(|webhook| webhook.broker.as_ref()),
+                    webhook.is_some_and(|webhook| webhook.output_only),
+                    sql(webhook.map_or(0, |webhook| webhook.retried_at)),
                 ],
             )?;
             let seq = table.db.last_insert_rowid();
@@ -84,34 +87,23 @@ impl Table {
         Ok(named.optional()?)
     }
 
-    pub(in crate::sqlite) fn models(&self) -> Result<Vec<String>, StoreError> {
-        // From one model to the next by the index, however many jobs each has.
-        let mut models = self.db.prepare_cached(
-            "WITH RECURSIVE each (model) AS (SELECT min(model) FROM jobs WHERE status = 'waiting' UNION ALL \
-             SELECT (SELECT min(model) FROM jobs WHERE status = 'waiting' AND model > each.model) FROM each \
-             WHERE each.model IS NOT NULL) SELECT model FROM each WHERE model IS NOT NULL",
-        )?;
-        Ok(models.query_map((), |row| row.get(0))?.collect::<Result<_, _>>()?)
-    }
-
     pub(in crate::sqlite) fn claim(
         &mut self,
         model: &str,
         now: UnixMs,
         lease_until: UnixMs,
     ) -> Result<Option<(Job, RequestHead, Body)>, StoreError> {
-        let next = self.jobs("status = 'waiting' AND model = ?1 ORDER BY rank, seq LIMIT 1", [model])?.pop();
-        let Some(next) = next else { return Ok(None) };
+        let Some(next) = self.take_turn(model)? else { return Ok(None) };
         self.atomically(|table| {
             table.run(
                 "UPDATE jobs SET status = 'running', attempt = attempt + 1, lease_until = ?2, \
                  started_at = coalesce(started_at, ?3) WHERE number = ?1",
-                params![next.id.number.cast_signed(), sql(lease_until), sql(now)],
+                params![next.number.cast_signed(), sql(lease_until), sql(now)],
             )?;
-            table.notify(next.id, false, now)?;
-            let job = table.changed(next.id)?;
+            table.notify(next, false, now)?;
+            let job = table.changed(next)?;
             let (head, body) =
-                table.request(next.id)?.ok_or_else(|| StoreError::Broken("a request vanished".to_owned()))?;
+                table.request(next)?.ok_or_else(|| StoreError::Broken("a request vanished".to_owned()))?;
             Ok(Some((job, head, body)))
         })
     }
@@ -186,7 +178,8 @@ impl Table {
             // Its tries count anew; what came of them stays.
             table.run(
                 "UPDATE jobs SET status = 'waiting', attempts_before = attempt, ended_at = NULL, expires_at = NULL, \
-                 cancel_at = NULL, scheduled_at = ?2, copy = iif(copy IS NULL, NULL, 'put') WHERE number = ?1",
+                 cancel_at = NULL, scheduled_at = ?2, retried_at = max(?2, retried_at + 1), \
+                 copy = iif(copy IS NULL, NULL, 'put') WHERE number = ?1",
                 params![id.number.cast_signed(), sql(now)],
             )?;
             Ok(Some((table.changed(id)?, files)))

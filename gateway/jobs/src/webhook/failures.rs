@@ -1,0 +1,136 @@
+//! The receivers whose webhooks fail. Pure.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use tokio::time::Instant;
+
+use super::queue::{Address, server_of};
+
+/// Failed attempts of one webhook from which its receiver is reported: a single one may have met a restart.
+const ATTEMPTS_MIN: u32 = 2;
+
+/// Time for which a receiver stays reported after its next attempt was due.
+const LINGER: Duration = Duration::from_secs(3600);
+
+/// Time for which a webhook that was given up is reported: one of the night is still seen in the morning.
+const LOST_LINGER: Duration = Duration::from_secs(24 * 3600);
+
+/// Most receivers that are remembered: clients choose the port where `jobs.webhook_hosts` names none.
+const RECEIVERS_MAX: usize = 64;
+
+/// Most characters of a receiver or a reason: both travel with the member's state.
+const CHARS_MAX: usize = 120;
+
+/// One failed attempt.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Failure<'a> {
+    pub(super) url: &'a str,
+    pub(super) job: &'a str,
+    pub(super) reason: &'a str,
+    pub(super) attempt: u32,
+    /// Whether the cause needs a person, as 404 does and a timeout may not.
+    pub(super) is_rejection: bool,
+    /// The time until the next attempt; `None` if there is none.
+    pub(super) pause: Option<Duration>,
+}
+
+/// The report of each failing receiver, by scheme, host and port. A path or a query can hold a client's secret.
+#[derive(Debug, Default)]
+pub(crate) struct Failures(BTreeMap<String, Report>);
+
+#[derive(Debug)]
+struct Report {
+    message: String,
+    until: Instant,
+    /// Where a success ends the report. `None` after a webhook was given up, which no success makes up for.
+    cleared_by: Option<Address>,
+}
+
+impl Failures {
+    pub(super) fn failed(&mut self, failure: Failure<'_>, now: Instant) {
+        let Failure { url, job, reason, attempt, is_rejection, pause } = failure;
+        self.0.retain(|_, report| now < report.until);
+        let (receiver, reason) = (clipped(server_of(url)), clipped(reason));
+        let is_early = pause.is_some() && !is_rejection && attempt < ATTEMPTS_MIN;
+        if is_early || (self.0.len() >= RECEIVERS_MAX && !self.0.contains_key(&receiver)) {
+            return;
+        }
+        let message = match (pause, is_rejection) {
+            (None, _) => format!(
+                "webhooks to {receiver} were given up ({reason}): fetch their results, first `lineside jobs {job}`"
+            ),
+            (Some(_), true) => format!("webhooks to {receiver} are rejected ({reason}): they are retried"),
+            (Some(_), false) => format!("webhooks to {receiver} keep failing ({reason}): check the receiver"),
+        };
+        let until = now + pause.map_or(LOST_LINGER, |pause| pause + LINGER);
+        let cleared_by = pause.map(|_| Address::of(url));
+        match self.0.get_mut(&receiver) {
+            Some(known) if known.cleared_by.is_none() && pause.is_some() => {}
+            // The first message stays: every change of it is gossiped.
+            Some(known) if known.cleared_by.is_some() == pause.is_some() => {
+                (known.until, known.cleared_by) = (known.until.max(until), cleared_by);
+            }
+            _ => drop(self.0.insert(receiver, Report { message, until, cleared_by })),
+        }
+    }
+
+    /// Records that a receiver has accepted a webhook. That says nothing about its other paths.
+    pub(super) fn succeeded(&mut self, url: &str) {
+        let receiver = clipped(server_of(url));
+        if self.0.get(&receiver).is_some_and(|report| report.cleared_by == Some(Address::of(url))) {
+            self.0.remove(&receiver);
+        }
+    }
+
+    /// Returns one message for each failing receiver.
+    pub(crate) fn current(&self, now: Instant) -> Vec<String> {
+        self.0.values().filter(|report| now < report.until).map(|report| report.message.clone()).collect()
+    }
+}
+
+fn clipped(text: &str) -> String {
+    text.chars().take(CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const REFUSED: Failure<'static> = Failure {
+        url: "http://mes/secret",
+        job: "07-1",
+        reason: "refused",
+        attempt: 1,
+        is_rejection: false,
+        pause: Some(Duration::ZERO),
+    };
+
+    #[test]
+    fn a_receiver_is_reported_from_a_second_attempt_until_that_path_accepts_one_or_is_not_called_any_more() {
+        let (mut failures, now) = (Failures::default(), Instant::now());
+        failures.failed(REFUSED, now);
+        assert!(failures.current(now).is_empty());
+        for url in ["http://mes/secret", "http://erp/done"] {
+            failures.failed(Failure { url, attempt: 2, ..REFUSED }, now);
+        }
+        failures.succeeded("http://erp/done");
+        failures.succeeded("http://mes/other");
+        assert_eq!(
+            failures.current(now),
+            ["webhooks to http://mes keep failing (refused): check the receiver"]
+        );
+        assert!(failures.current(now + LINGER).is_empty());
+    }
+
+    #[test]
+    fn a_rejection_is_reported_at_once_and_a_lost_webhook_despite_later_successes() {
+        let (mut failures, now) = (Failures::default(), Instant::now());
+        failures.failed(Failure { is_rejection: true, ..REFUSED }, now);
+        assert!(failures.current(now)[0].contains("are rejected"));
+        failures.failed(Failure { pause: None, ..REFUSED }, now);
+        failures.failed(Failure { is_rejection: true, ..REFUSED }, now);
+        failures.succeeded(REFUSED.url);
+        assert!(failures.current(now + LINGER)[0].contains("`lineside jobs 07-1`"));
+        assert!(failures.current(now + LOST_LINGER).is_empty());
+    }
+}

@@ -1,0 +1,103 @@
+//! The order of waiting jobs. Every query is one seek in an index, however long the queue is.
+//!
+//! Within a model and a priority, owners take turns. Within an owner, its sources do: each batch, each broker, and its
+//! single jobs together. Within a source, jobs start in the order of their arrival.
+
+use std::collections::BTreeMap;
+
+use rusqlite::{OptionalExtension as _, Params, params, types::Value};
+
+use super::Table;
+use crate::{JobId, StoreError};
+
+/// A job's source, exactly as the index `jobs_by_source` has it.
+const SOURCE: &str = "coalesce(broker, batch, '')";
+
+/// The waiting jobs of model `?1`.
+const WAITING: &str = "jobs INDEXED BY jobs_by_source WHERE status = 'waiting' AND model = ?1";
+
+/// Most cursors that are kept. Beyond it, all rounds begin again.
+const CURSORS_MAX: usize = 16_384;
+
+/// Most jobs that are counted before one in the queue, so that a long queue slows no response.
+const AHEAD_MAX: i64 = 10_000;
+
+/// Who had the latest turn.
+#[derive(Debug, Default)]
+pub(super) struct Cursors {
+    /// By model and rank.
+    owners: BTreeMap<(String, i64), Vec<u8>>,
+    /// By model, rank and owner.
+    sources: BTreeMap<(String, i64, Vec<u8>), Value>,
+}
+
+impl Table {
+    pub(in crate::sqlite) fn models(&self) -> Result<Vec<(String, u8)>, StoreError> {
+        let mut models = self.db.prepare_cached(
+            "WITH RECURSIVE each (model) AS (SELECT min(model) FROM jobs WHERE status = 'waiting' UNION ALL \
+             SELECT (SELECT min(model) FROM jobs WHERE status = 'waiting' AND model > each.model) FROM each \
+             WHERE each.model IS NOT NULL) \
+             SELECT model, (SELECT min(rank) FROM jobs WHERE status = 'waiting' AND model = each.model) \
+             FROM each WHERE model IS NOT NULL",
+        )?;
+        let models = models
+            .query_map((), |row| Ok((row.get(0)?, u8::try_from(row.get::<_, i64>(1)?).unwrap_or(0))))?;
+        Ok(models.collect::<Result<_, _>>()?)
+    }
+
+    /// Returns the job of a model whose turn it is, and moves the cursors past it.
+    pub(super) fn take_turn(&mut self, model: &str) -> Result<Option<JobId>, StoreError> {
+        let Some(first) = self.first("ORDER BY rank, owner", [model])? else { return Ok(None) };
+        let (rank, mut next) = (first.rank, first);
+        let level = (model.to_owned(), rank);
+        if let Some(last) = self.cursors.owners.get(&level) {
+            let later = "AND rank = ?2 AND owner > ?3 ORDER BY owner";
+            next = self.first(later, params![model, rank, last])?.unwrap_or(next);
+        }
+        let of_owner = (model.to_owned(), rank, next.owner.clone());
+        if let Some(last) = self.cursors.sources.get(&of_owner) {
+            let later = format!("AND rank = ?2 AND owner = ?3 AND {SOURCE} > ?4 ORDER BY owner");
+            next = self.first(&later, params![model, rank, of_owner.2, last])?.unwrap_or(next);
+        }
+        if self.cursors.sources.len() >= CURSORS_MAX {
+            self.cursors = Cursors::default();
+        }
+        self.cursors.owners.insert(level, next.owner);
+        self.cursors.sources.insert(of_owner, next.source);
+        Ok(Some(JobId { member: self.member, number: next.number.cast_unsigned() }))
+    }
+
+    /// Counts the jobs that certainly start before a waiting one: those of a higher priority, and earlier ones of its source.
+    pub(super) fn ahead(&self, id: JobId, model: &str) -> Result<u64, StoreError> {
+        let own = format!("SELECT rank, owner, {SOURCE}, seq FROM jobs WHERE number = ?1");
+        let (rank, owner, source, seq): (i64, Value, Value, i64) =
+            self.db.prepare_cached(&own)?.query_row([id.number.cast_signed()], |row| {
+                Ok((row.get(0)?, row.get(1)?, row.get(2)?, row.get(3)?))
+            })?;
+        let mut count = self.db.prepare_cached(&format!(
+            "SELECT count(*) FROM (SELECT 1 FROM {WAITING} AND rank < ?2 UNION ALL \
+             SELECT 1 FROM {WAITING} AND rank = ?2 AND owner = ?3 AND {SOURCE} = ?4 AND seq < ?5 LIMIT ?6)"
+        ))?;
+        let count: i64 =
+            count.query_row(params![model, rank, owner, source, seq, AHEAD_MAX], |row| row.get(0))?;
+        Ok(count.cast_unsigned())
+    }
+
+    /// Returns the first waiting job that matches. `only` ends with the start of the order.
+    fn first(&self, only: &str, params: impl Params) -> Result<Option<Waiting>, StoreError> {
+        let select =
+            format!("SELECT number, rank, owner, {SOURCE} FROM {WAITING} {only}, {SOURCE}, seq LIMIT 1");
+        let first = self.db.prepare_cached(&select)?.query_row(params, |row| {
+            Ok(Waiting { number: row.get(0)?, rank: row.get(1)?, owner: row.get(2)?, source: row.get(3)? })
+        });
+        Ok(first.optional()?)
+    }
+}
+
+/// The place of a waiting job in the index.
+struct Waiting {
+    number: i64,
+    rank: i64,
+    owner: Vec<u8>,
+    source: Value,
+}
