@@ -216,7 +216,7 @@ fn graphs(folder: &Path, within: &str) -> Vec<PathBuf> {
 }
 
 /// The names in a directory that are not hidden, sorted.
-fn names(directory: &Path) -> Vec<String> {
+pub(crate) fn names(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten().take(ENTRIES_MAX);
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     let mut names: Vec<_> = names.filter(|name| !name.starts_with('.')).collect();

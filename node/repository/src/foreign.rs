@@ -134,8 +134,13 @@ pub fn is_gguf(path: impl AsRef<OsStr>) -> bool {
     ends_with(&path.as_ref().to_string_lossy(), GGUF_ENDING)
 }
 
+/// Whether a file's name is that of a WebAssembly module.
+pub(crate) fn is_wasm(name: &str) -> bool {
+    ends_with(name, ".wasm")
+}
+
 /// Windows keeps names in the letter case that somebody typed once.
-fn ends_with(name: &str, expected: &str) -> bool {
+pub(crate) fn ends_with(name: &str, expected: &str) -> bool {
     let start = name.len().checked_sub(expected.len()).filter(|start| *start > 0);
     start.and_then(|start| name.get(start..)).is_some_and(|ending| ending.eq_ignore_ascii_case(expected))
 }

@@ -12,6 +12,9 @@
 //! <models>/<name>/genai_config.json         version 1 of a language model, in the folder that it came in: as ONNX Runtime
 //!                                           GenAI has it, or with config.json as on Hugging Face; also below a version
 //! <models>/<name>.toml                      their settings, where the directory has none
+//! <models>/<name>/<version>/model.wasm      a WebAssembly module; also <name>/model.wasm and <name>.wasm
+//! <models>/<name>/<version>/model.toml      with steps and no model's file: a pipeline; also <name>/model.toml and
+//!                                           <name>.toml, as version 1 (see `format`)
 //! ```
 //!
 //! However its versions lie, a model has one place of settings ([`settings_place`]).
@@ -35,6 +38,7 @@
 pub mod digest;
 mod export;
 pub mod foreign;
+mod format;
 pub mod gguf;
 pub mod language_model;
 mod listing;
@@ -61,8 +65,9 @@ use std::{
 use lineside_wire::{ModelName, ModelVersion};
 
 pub use export::folder_of_graph;
+pub use format::{ModelFormat, PipelineNeeds};
 pub use listing::{names, read};
-pub use local::{LocalVersion, received_path};
+pub use local::{LocalVersion, received_path, received_steps};
 pub use replicas::{ClusterModels, REMOVED, Replica, VersionFiles, WithheldVersion};
 pub use signature::Signature;
 pub use stamps::Stamps;
@@ -70,17 +75,21 @@ pub use truncate::clipped;
 pub use versions::RepositoryVersion;
 
 use export::{DESCRIPTIONS, Export};
-use foreign::{Foreign, is_gguf, is_model};
+use foreign::{Foreign, is_gguf};
+use format::{has_model_file, module_in, pipeline_file, pipeline_stamps};
 use language_model::graph_in;
 use listing::lies_there;
 use load_check::CheckedFiles;
-use settings::{Settings, Source, TaskSchema, Versions, settings_files, settings_place};
+use settings::{ENSEMBLE, Settings, Source, TaskSchema, Versions, settings_files, settings_place};
 
 /// The file of a version.
 const MODEL_FILE: &str = "model.onnx";
 
 /// The same of a language model of llama.cpp, where its file had another name.
 const GGUF_FILE: &str = "model.gguf";
+
+/// The same of a WebAssembly module.
+const WASM_FILE: &str = "model.wasm";
 
 /// Files in a model's directory that belong to all of its versions.
 const SETTINGS_FILES: [&str; 2] = ["model.toml", "config.pbtxt"];
@@ -119,8 +128,7 @@ impl RefusedEntry {
         let first = first.to_string_lossy();
         let stem = match Foreign::by_name(&first) {
             Some((stem, _)) => stem,
-            None if is_model(&first) => first.rsplit_once('.').map_or(&*first, |(stem, _)| stem),
-            None => &first,
+            None => first.strip_suffix(".toml").unwrap_or_else(|| listing::stem(&first)),
         };
         Self::name_for(stem).or_else(|| "unnamed".parse().ok())
     }
@@ -260,19 +268,46 @@ impl Scan {
     /// # Errors
     /// Why it cannot be loaded.
     pub fn files(&self, id: &VersionId) -> Result<Files, String> {
-        if let Some(copy) = self.copies.get(id) {
-            return copy.files(id);
-        }
+        let files = self.copies.get(id).unwrap_or(self).locate(id)?;
+        files.check_format(self.schema)?;
+        Ok(files)
+    }
+
+    /// The models of a version's steps; none where it is no pipeline, or its file cannot be read.
+    pub fn step_models(&self, id: &VersionId) -> Vec<(ModelName, Option<ModelVersion>)> {
+        let Self { root, models, schema, .. } = self.copies.get(id).unwrap_or(self);
+        let needs = models.get(&id.name).and_then(|found| {
+            let place = found.versions.get(&id.version)?.as_ref().ok()?;
+            PipelineNeeds::read(root, &pipeline_file(root, place, &found.settings)?, schema).ok()
+        });
+        needs.map(|needs| needs.models).unwrap_or_default()
+    }
+
+    /// Finds the files of a version of this repository, whether or not they fit each other.
+    fn locate(&self, id: &VersionId) -> Result<Files, String> {
         let found = self.models.get(&id.name);
         let found = found.and_then(|found| Some((found, found.versions.get(&id.version)?)));
         let (found, place) = found.ok_or_else(|| "it is gone".to_owned())?;
         let place = place.as_ref().map_err(String::clone)?;
-        Ok(Files {
-            repository: self.root.clone(),
-            model: model_file(&self.root, place)?,
-            settings: self.own_settings(place).unwrap_or_else(|| found.settings.clone()),
-            checked: None,
-        })
+        let pipeline = pipeline_file(&self.root, place, &found.settings);
+        let model = model_file(&self.root, place, pipeline.as_deref());
+        let settings =
+            pipeline.or_else(|| self.own_settings(place)).unwrap_or_else(|| found.settings.clone());
+        let model = model.map_err(|reason| self.with_settings_error(place, &settings, reason))?;
+        Ok(Files { repository: self.root.clone(), model, settings, checked: None })
+    }
+
+    /// Adds the error of its settings to why a directory has no model: they may have been meant as the model.
+    fn with_settings_error(&self, place: &Path, settings: &Path, reason: String) -> String {
+        let directory = self.root.join(place);
+        if reason == OUTSIDE || !directory.is_dir() || has_model_file(&directory) {
+            return reason;
+        }
+        match Source::read(&self.root, settings, self.schema) {
+            Err(error) if error.ends_with(ENSEMBLE) => error,
+            Err(error) => format!("{reason}; also {error}"),
+            Ok(_) => reason,
+        }
     }
 
     /// The settings of the version that lies there alone, which go before those of the model: whoever goes back to it has them
@@ -303,8 +338,15 @@ impl Scan {
             return;
         }
         found.settings = settings_place(&self.root, name);
+        // A pipeline has no settings but its own file, so the newest version says which ones serve.
+        let newest = found.versions.values().flatten().next_back();
+        let pipeline = newest.and_then(|place| pipeline_file(&self.root, place, &found.settings));
+        let read = |file: &Path| Source::read(&self.root, file, self.schema).ok();
+        let own = pipeline.and_then(|file| read(&file));
+        let shared = read(&found.settings);
+        let says_versions = |(_, own): &(Source, Settings)| own.versions != Versions::default();
         // The load says what is wrong with settings that cannot be read.
-        let Ok((_, settings)) = Source::read(&self.root, &found.settings, self.schema) else { return };
+        let Some((_, settings)) = own.filter(says_versions).or(shared) else { return };
         found.named = files_of(&settings);
         found.placement = (settings.copies, settings.place.clone());
         for version in policy::named(&settings.versions) {
@@ -326,6 +368,9 @@ impl Scan {
 impl ModelListing {
     /// How the files of the version at `place` are.
     fn stamps_of(&mut self, root: &Path, name: &ModelName, place: &Path) -> Stamps {
+        if let Some(file) = pipeline_file(root, place, &self.settings) {
+            return pipeline_stamps(root, &file);
+        }
         let Ok(Some(export)) = Export::of_version(root, place) else {
             return self.beside(root, name, place).with_directory(root, place, &|_| true);
         };
@@ -375,16 +420,25 @@ fn files_of(settings: &Settings) -> Vec<String> {
     settings.task_files.iter().cloned().chain(declared).collect()
 }
 
-/// Where the model of a version really lies.
-fn model_file(root: &Path, place: &Path) -> Result<PathBuf, String> {
+/// The model's file of the version at `place`, within the repository. It may not exist.
+fn expected_file(root: &Path, place: &Path) -> Result<PathBuf, String> {
     let directory = root.join(place);
     let graph = Export::of_version(root, place)?.map(|export| export.graph).or_else(|| graph_in(&directory));
-    let file = match (graph, gguf::file_in(&directory), layout(place)) {
-        (Some(graph), _, _) => place.join(graph),
-        (None, Some(file), _) => place.join(file),
-        (None, None, Layout::Directory) => place.join(name_in(&directory)),
-        (None, None, Layout::File) => place.to_owned(),
-    };
+    let module = || module_in(&directory).filter(|_| !directory.join(name_in(&directory)).exists());
+    Ok(match (graph, gguf::file_in(&directory)) {
+        (Some(graph), _) => place.join(graph),
+        (None, Some(file)) => place.join(file),
+        (None, None) => match (module(), layout(place)) {
+            (Some(module), _) => place.join(module),
+            (None, Layout::Directory) => place.join(name_in(&directory)),
+            (None, Layout::File) => place.to_owned(),
+        },
+    })
+}
+
+/// Where the model of a version really lies. `pipeline` is its file, if it is one.
+fn model_file(root: &Path, place: &Path, pipeline: Option<&Path>) -> Result<PathBuf, String> {
+    let file = pipeline.map_or_else(|| expected_file(root, place), |file| Ok(file.to_owned()))?;
     let unreadable = |error: io::Error| format!("{} cannot be read: {error}", place.display());
     let real = match fs::canonicalize(root.join(&file)) {
         Ok(real) => real,

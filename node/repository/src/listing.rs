@@ -13,10 +13,11 @@ use lineside_wire::{ModelName, ModelVersion};
 use crate::{Layout, MODEL_FILE, MODELS_MAX, ModelListing, OUTSIDE, Place, RefusedEntry, Scan, layout};
 use crate::{
     export::{Export, is_module},
-    foreign::{Foreign, is_gguf, is_model},
+    foreign::{Foreign, is_gguf, is_model, is_wasm},
+    format::{GOLDEN, has_model_file, is_pipeline, module_in},
     gguf,
     language_model::{defect_in, graph_in},
-    settings::TaskSchema,
+    settings::{TaskSchema, settings_place},
 };
 
 /// Most versions of one model that are listed, the highest: a directory given by mistake must not fill the memory.
@@ -31,10 +32,21 @@ const REFUSED_MAX: usize = 256;
 /// Reads the repository. Where it holds more models than are listed, those that are `known` already stay.
 pub fn read(repository: &Path, known: &BTreeSet<ModelName>, schema: TaskSchema) -> io::Result<Scan> {
     let root = fs::canonicalize(repository)?;
-    let Candidates { directories, files, foreign, more } = candidates(&root, known)?;
+    let Candidates { directories, files, settings, foreign, more } = candidates(&root, known)?;
     let mut scan = Scan { place: place_of(&fs::metadata(&root)?), root, schema, ..Scan::default() };
     directories.iter().for_each(|name| scan.add_directory(Path::new(name)));
     files.into_iter().for_each(|name| scan.add_file(PathBuf::from(name)));
+    let folders = directories.iter().filter(|name| version_of(&name.to_string_lossy()).is_err());
+    for name in folders.filter_map(|name| name_of(Path::new(name)).ok()) {
+        scan.add_pipeline(&name);
+    }
+    for file in settings {
+        match name_of(&file.with_extension("")) {
+            Ok(name) => scan.add_pipeline(&name),
+            Err(reason) if is_pipeline(&scan.root, &file) => scan.refuse(file, reason),
+            Err(_) => {}
+        }
+    }
     for (name, model, kind) in foreign {
         // Beside a model it is what that was made of.
         if !scan.models.contains_key(model.as_str()) {
@@ -78,6 +90,8 @@ struct Candidates {
     directories: Vec<OsString>,
     /// Those whose ending is spelled as usual come first.
     files: Vec<OsString>,
+    /// `NAME.toml`: the settings of a model, or a pipeline.
+    settings: BTreeSet<PathBuf>,
     /// Files of other kinds, with the name that a model made of each would have.
     foreign: BTreeSet<(OsString, String, Foreign)>,
     /// How many directories and models there are beyond those that are listed.
@@ -87,6 +101,7 @@ struct Candidates {
 fn candidates(root: &Path, known: &BTreeSet<ModelName>) -> io::Result<Candidates> {
     let is_known = |name: &str| known.contains(stem(name));
     let mut kept = BTreeSet::new();
+    let mut settings = BTreeSet::new();
     let mut foreign = BTreeSet::new();
     let mut more = 0;
     for entry in fs::read_dir(root)? {
@@ -97,15 +112,20 @@ fn candidates(root: &Path, known: &BTreeSet<ModelName>) -> io::Result<Candidates
         if is_hidden(&file) {
             continue;
         }
-        if is_directory || is_model(&name) {
+        if is_directory || is_model(&name) || is_wasm(&name) {
             let is_unusual = !is_directory && !name.ends_with(".onnx");
             kept.insert((!is_known(&name), is_unusual, file.clone(), is_directory));
+        } else if name.ends_with(".toml") {
+            settings.insert(PathBuf::from(&file));
         } else if let Some((model, kind)) = Foreign::by_name(&name) {
             foreign.insert((file.clone(), model.to_owned(), kind));
         }
         if kept.len() > MODELS_MAX {
             kept.pop_last();
             more += 1;
+        }
+        if settings.len() > MODELS_MAX {
+            settings.pop_last();
         }
         if foreign.len() > REFUSED_MAX {
             foreign.pop_last();
@@ -115,12 +135,12 @@ fn candidates(root: &Path, known: &BTreeSet<ModelName>) -> io::Result<Candidates
         kept.into_iter().partition(|(_, _, _, is_directory)| *is_directory);
     files.sort_by_key(|(_, is_unusual, ..)| *is_unusual);
     let names = |kept: Vec<(_, _, OsString, _)>| kept.into_iter().map(|(_, _, name, _)| name).collect();
-    Ok(Candidates { directories: names(directories), files: names(files), foreign, more })
+    Ok(Candidates { directories: names(directories), files: names(files), settings, foreign, more })
 }
 
 /// A file's or a directory's name without the ending of a model.
-fn stem(name: &str) -> &str {
-    if is_model(name) { name.rsplit_once('.').map_or(name, |(stem, _)| stem) } else { name }
+pub(crate) fn stem(name: &str) -> &str {
+    if is_model(name) || is_wasm(name) { name.rsplit_once('.').map_or(name, |(stem, _)| stem) } else { name }
 }
 
 fn is_hidden(name: &OsStr) -> bool {
@@ -172,6 +192,25 @@ impl Scan {
         }
     }
 
+    /// Adds a model's settings as its version 1 if they are a pipeline, unless they are those of the versions that it has.
+    fn add_pipeline(&mut self, name: &ModelName) {
+        let listing = self.models.get(name);
+        let mut versions = listing.into_iter().flat_map(|found| &found.versions);
+        let lowest = versions.find_map(|(version, place)| Some((*version, place.as_ref().ok()?)));
+        let is_taken = lowest.is_some_and(|(version, place)| {
+            version <= ModelVersion::ONLY || self.own_settings(place).is_none()
+        });
+        let file = || settings_place(&self.root, name);
+        if is_taken || !is_pipeline(&self.root, &file()) || has_model_file(&self.root.join(name.as_str())) {
+            return;
+        }
+        let file = file();
+        if listing.is_none() && self.models.len() >= MODELS_MAX {
+            return self.refuse(file, format!("a node lists at most {MODELS_MAX} models"));
+        }
+        self.add(name, ModelVersion::ONLY, Ok(file));
+    }
+
     /// Adds the versions of a model's directory. One that has none stands for its version 1, with the reason.
     fn add_directory(&mut self, path: &Path) {
         // A language model in the folder that it came in, which has other directories than those of versions.
@@ -188,7 +227,9 @@ impl Scan {
             // The file of a language model may lie there alone.
             (Ok(name), Err(reason)) => {
                 let place = gguf::file_in(&self.root.join(path)).map(|_| path.to_owned());
-                return self.add(&name, ModelVersion::ONLY, place.ok_or(reason));
+                let settings = settings_place(&self.root, &name);
+                let place = place.ok_or_else(|| self.with_settings_error(path, &settings, reason));
+                return self.add(&name, ModelVersion::ONLY, place);
             }
             (Err(reason), Ok(Directories { versions, .. })) => {
                 let first = versions.into_values().next().unwrap_or_default();
@@ -200,7 +241,9 @@ impl Scan {
             self.add(&name, version, Ok(path.join(directory)));
         }
         for (other, reason) in listed.others {
-            self.refuse(path.join(other), reason);
+            if other != GOLDEN || !is_pipeline(&self.root, &settings_place(&self.root, &name)) {
+                self.refuse(path.join(other), reason);
+            }
         }
     }
 
@@ -261,9 +304,12 @@ impl Directories {
             return Err(defect.to_string());
         }
         // A number is a version's name, and `NAME.onnx` is version 1 whatever lies in `NAME/`.
-        let is_folder = version_of(&path.to_string_lossy()).is_err()
-            && !root.join(format!("{}.onnx", path.display())).is_file();
-        if found.versions.is_empty() && is_folder && Export::find(&at, path)?.is_some() {
+        let is_file = |ending: &str| root.join(format!("{}.{ending}", path.display())).is_file();
+        let is_folder = version_of(&path.to_string_lossy()).is_err() && !is_file("onnx") && !is_file("wasm");
+        if found.versions.is_empty()
+            && is_folder
+            && (Export::find(&at, path)?.is_some() || module_in(&at).is_some())
+        {
             return Ok(Self { is_export: true, ..Self::default() });
         }
         if found.versions.is_empty() && found.others.is_empty() {
@@ -342,7 +388,7 @@ pub(super) fn lies_there(directory: &Path) -> Option<String> {
     if names.iter().filter(|name| is_gguf(name)).count() > 1 {
         return Some("several GGUF files lie there, and one is wanted".to_owned());
     }
-    if let Some(model) = names.iter().find(|name| is_model(name)) {
+    if let Some(model) = names.iter().find(|name| is_model(name) || is_wasm(name)) {
         return Some(format!("{model:?} lies there"));
     }
     names

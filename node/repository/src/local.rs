@@ -9,10 +9,13 @@ use std::{
 
 use lineside_wire::{ModelName, ModelVersion};
 
-use crate::{GGUF_FILE, MODEL_FILE, SETTINGS_FILES, VersionId, listing::read};
+use crate::{
+    GGUF_FILE, MODEL_FILE, ModelFormat, PipelineNeeds, SETTINGS_FILES, VersionId, WASM_FILE, listing::read,
+};
 use crate::{
     export::{DESCRIPTIONS, Export, folder_of_graph, is_module},
-    foreign::{Foreign, is_gguf, is_model},
+    foreign::{Foreign, is_gguf, is_model, is_wasm},
+    format::{SHARED_PIPELINE, SIGNATURES, has_model_file, pipeline_stamps, shared_files},
     language_model::{TEMPLATE, TOKENIZER, TOKENIZER_CONFIG, defect_in, graph_in},
     scan::{head, scan, scan_gguf},
     settings::{ModelLimits, TaskSchema},
@@ -31,6 +34,13 @@ const COMPANIONS: [&str; 7] = [
     "sentence_bert_config.json",
     "special_tokens_map.json",
 ];
+
+/// The first bytes of a WebAssembly module.
+const WASM_MAGIC: &[u8] = b"\0asm";
+
+/// What a file without a name may be.
+const EXPECTED: &str =
+    "an ONNX file is expected, a GGUF file of llama.cpp, a WebAssembly module or a pipeline's model.toml";
 
 /// A version that can be brought into a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +74,9 @@ impl LocalVersion {
         if real.is_dir() {
             return Self::of_directory(&real, schema);
         }
+        if ModelFormat::of(&real) == ModelFormat::Pipeline {
+            return Self::of_pipeline(&real, schema);
+        }
         let mut version = Self::of_file(&real, schema)?;
         version.add_descriptions(&std::path::absolute(path).map_err(unreadable)?).map_err(unreadable)?;
         Ok(version)
@@ -92,8 +105,31 @@ impl LocalVersion {
         Ok(())
     }
 
+    /// `weld.toml`, `weld/model.toml` or `weld/2/model.toml`.
+    fn of_pipeline(path: &Path, schema: TaskSchema) -> Result<Self, String> {
+        let directory = path.parent().unwrap_or(path);
+        let (root, name) = if path.ends_with(SETTINGS_FILES[0]) {
+            if has_model_file(directory) {
+                let directory = directory.display();
+                return Err(format!("these are the settings of the model beside them: name {directory}"));
+            }
+            let above = directory.parent().unwrap_or(directory);
+            let is_version =
+                directory.file_name().is_some_and(|name| name.to_string_lossy().parse::<u64>().is_ok());
+            (above, name_of(if is_version { above } else { directory }))
+        } else {
+            (directory, name_of(&path.with_extension("")))
+        };
+        let file = path.strip_prefix(root).unwrap_or(path);
+        PipelineNeeds::read(root, file, schema)?;
+        let files = shared_files(root, file, &pipeline_stamps(root, file));
+        let files =
+            files.ok_or_else(|| "one of its files is a link to another directory: copy it".to_owned())?;
+        Ok(Self { name, files })
+    }
+
     fn of_file(path: &Path, schema: TaskSchema) -> Result<Self, String> {
-        let is_of_a_version = path.file_name().is_some_and(|name| name == MODEL_FILE || name == GGUF_FILE);
+        let is_of_a_version = [MODEL_FILE, GGUF_FILE, WASM_FILE].iter().any(|name| path.ends_with(name));
         if let Some(version) =
             path.parent().filter(|_| is_of_a_version).and_then(|version| Self::of_version(version, schema))
         {
@@ -106,17 +142,24 @@ impl LocalVersion {
         let is_language_model = is_gguf(path) || Foreign::by_bytes(&head(path)) == Some(Foreign::Gguf);
         let scanned = if is_language_model { scan_gguf(path) } else { scan(path, &ModelLimits::default()) };
         let scanned = scanned.map_err(|error| error.to_string())?;
-        let model_file = format!("version/{}", if is_language_model { GGUF_FILE } else { MODEL_FILE });
+        let model_file = match ModelFormat::of(path) {
+            _ if is_language_model => format!("version/{GGUF_FILE}"),
+            ModelFormat::Wasm => format!("version/{WASM_FILE}"),
+            ModelFormat::Onnx | ModelFormat::Pipeline => format!("version/{MODEL_FILE}"),
+        };
         // Its settings and labels, as they lie beside it in a repository.
         let mut files = name
             .as_ref()
-            .filter(|_| path.extension().is_some_and(|ending| ending == "onnx" || ending == "gguf"))
+            .filter(|_| {
+                path.extension()
+                    .is_some_and(|ending| ending == "onnx" || ending == "gguf" || ending == "wasm")
+            })
             .and_then(|name| in_repository(directory, name, Some(ModelVersion::ONLY), schema))
             .filter(|files| files.get(&model_file).is_some_and(|model| model == path))
             .unwrap_or_default();
         files.insert(model_file, path.to_owned());
         // Of a file that has another name than its model.
-        for extension in ["onnx.signature", "inherited.onnx.signature"] {
+        for extension in SIGNATURES {
             let signature = path.with_extension(extension);
             if signature.is_file() && !files.values().any(|file| *file == signature) {
                 files.insert(format!("version/model.{extension}"), signature);
@@ -164,12 +207,19 @@ impl LocalVersion {
         }
         let wanted = format!("version/{MODEL_FILE}");
         if !files.contains_key(&wanted) && graph_in(path).is_none() {
-            let models: Vec<_> = files.keys().filter(|path| is_model(path)).cloned().collect();
+            let mut models: Vec<_> = files.keys().filter(|path| is_model(path)).cloned().collect();
+            if models.is_empty() {
+                models.extend(files.keys().filter(|path| is_wasm(path)).cloned());
+            }
             let [model] = &models[..] else {
                 if let Some(defect) = defect_in(path) {
                     return Err(defect.to_string());
                 }
                 let found = models.len();
+                // Also for Triton's file, whose error says what becomes of an ensemble.
+                if found == 0 && SETTINGS_FILES.iter().any(|name| files.contains_key(*name)) {
+                    return Self::of_pipeline(&path.join(SETTINGS_FILES[0]), schema);
+                }
                 return Err(format!(
                     "{} holds {found} models, and one is wanted: name its file, or the directory that holds {MODEL_FILE}",
                     path.display()
@@ -177,7 +227,7 @@ impl LocalVersion {
             };
             if !is_gguf(model) {
                 let file = files.remove(model).unwrap_or_default();
-                files.insert(wanted, file);
+                files.insert(if is_wasm(model) { format!("version/{WASM_FILE}") } else { wanted }, file);
             }
         }
         Ok(Self { name, files })
@@ -190,21 +240,39 @@ impl LocalVersion {
 /// # Errors
 /// It is no model; the text says what it is, and what is expected.
 pub fn received_path(head: &[u8]) -> Result<String, String> {
-    const EXPECTED: &str = "an ONNX file is expected, or a GGUF file of llama.cpp";
+    if head.starts_with(WASM_MAGIC) {
+        return Ok(format!("version/{WASM_FILE}"));
+    }
     // A model's own first bytes may be the beginning of a name, which spells what it likes.
     let is_onnx = matches!(head, [8, 1..=64, ..]);
     match Foreign::by_bytes(head).filter(|_| !is_onnx) {
         Some(Foreign::Gguf) => Ok(format!("version/{GGUF_FILE}")),
         Some(kind) => Err(format!("{EXPECTED}, and this is {kind}")),
         None if head.is_empty() => Err(format!("{EXPECTED}, and nothing came")),
-        None if is_text(head) => Err(format!("{EXPECTED}, and this is a text")),
+        None if is_text(head) => Ok(SHARED_PIPELINE.to_owned()),
         None => Ok(format!("version/{MODEL_FILE}")),
     }
 }
 
-/// Whether a file begins as no model can: ONNX has control characters between its first words.
+/// The models of the steps of a file that [`received_path`] has given the path `shared`; none if that is no pipeline's.
+///
+/// # Errors
+/// It is a text, and no pipeline.
+pub fn received_steps(shared: &str, file: &Path) -> Result<Vec<ModelName>, String> {
+    let (Some(directory), Some(name), SHARED_PIPELINE) = (file.parent(), file.file_name(), shared) else {
+        return Ok(Vec::new());
+    };
+    let needs = PipelineNeeds::read(directory, Path::new(name), &[]).map_err(|error| {
+        let error = error.replacen(&*name.to_string_lossy(), SETTINGS_FILES[0], 1);
+        format!("{EXPECTED}, and this is a text that is no valid pipeline: {error}")
+    })?;
+    Ok(needs.models.into_iter().map(|(name, _)| name).collect())
+}
+
+/// Whether a file begins as no graph can: ONNX has control characters between its first words. Windows writes UTF-16.
 fn is_text(head: &[u8]) -> bool {
-    !head.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace())
+    matches!(head, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
+        || !head.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace())
 }
 
 /// The files of a version, or of the newest one, as they lie in a repository; `None` where they do not lie so.
@@ -218,7 +286,8 @@ fn in_repository(
     let there = scan.of(name);
     let version = version.or_else(|| there.into_keys().next_back())?;
     let id = VersionId { name: name.clone(), version };
-    scan.files(&id).ok()?;
+    // Settings that do not fit come along, so that the push is rejected for them.
+    scan.locate(&id).ok()?;
     scan.look_at(name, [version]);
     Some(scan.version_files(&id)?.files)
 }
@@ -322,7 +391,6 @@ mod tests {
             (&tar, "an archive"),
             (b"\x40\0\0\0\0\0\0\0{\"w\":{}}", "weights without their network"),
             (b"<html>", "a web page"),
-            (b"{\"weights\": [1, 2]}\n", "a text"),
             (b"", "nothing came"),
         ] {
             let refused = received_path(other).unwrap_err();

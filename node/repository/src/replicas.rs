@@ -13,12 +13,13 @@ use std::{
 use lineside_wire::{ModelName, ModelVersion};
 
 use crate::{
-    GGUF_FILE, Layout, LocalVersion, MODEL_FILE, ModelListing, RefusedEntry, SETTINGS_FILES, Scan, Stamps,
-    VersionId, layout, listing::read,
+    GGUF_FILE, Layout, LocalVersion, MODEL_FILE, ModelFormat, ModelListing, RefusedEntry, SETTINGS_FILES,
+    Scan, Stamps, VersionId, WASM_FILE, layout, listing::read,
 };
 use crate::{
     export::Export,
     foreign::is_gguf,
+    format::{pipeline_file, shared_files},
     settings::{Source, TaskSchema},
 };
 
@@ -198,16 +199,13 @@ impl Scan {
         let found = self.models.get(&id.name)?;
         let place = found.versions.get(&id.version)?.as_ref().ok()?;
         let stamps = self.stamps(id)?.clone();
-        let mut files = BTreeMap::new();
-        for path in stamps.paths() {
-            let real =
-                fs::canonicalize(path).ok().filter(|real| real.starts_with(&self.root) && real.is_file())?;
-            files.insert(shared_path(&id.name, place, path.strip_prefix(&self.root).ok()?)?, real);
-        }
-        if let Ok(Some(export)) = Export::of_version(&self.root, place) {
-            export.flatten(&mut files);
-        }
-        let own = self.own_settings(place).and_then(|own| Source::read(&self.root, &own, self.schema).ok());
+        let pipeline = pipeline_file(&self.root, place, &found.settings);
+        let files = match &pipeline {
+            Some(file) => shared_files(&self.root, file, &stamps)?,
+            None => self.model_files(&id.name, place, &stamps)?,
+        };
+        let own = pipeline.or_else(|| self.own_settings(place));
+        let own = own.and_then(|own| Source::read(&self.root, &own, self.schema).ok());
         let own = own.map(|(_, settings)| (settings.copies, settings.place));
         let (copies, place) = own.unwrap_or_else(|| found.placement.clone());
         Some(VersionFiles {
@@ -220,6 +218,25 @@ impl Scan {
             stamps,
             schema: self.schema,
         })
+    }
+
+    /// The shared paths of a version that has a graph or a module.
+    fn model_files(
+        &self,
+        name: &ModelName,
+        place: &Path,
+        stamps: &Stamps,
+    ) -> Option<BTreeMap<String, PathBuf>> {
+        let mut files = BTreeMap::new();
+        for path in stamps.paths() {
+            let real =
+                fs::canonicalize(path).ok().filter(|real| real.starts_with(&self.root) && real.is_file())?;
+            files.insert(shared_path(name, place, path.strip_prefix(&self.root).ok()?)?, real);
+        }
+        if let Ok(Some(export)) = Export::of_version(&self.root, place) {
+            export.flatten(&mut files);
+        }
+        Some(files)
     }
 }
 
@@ -236,7 +253,11 @@ fn read_copy(repository: &Path, id: &VersionId, schema: TaskSchema) -> io::Resul
 
 /// What a model's only file is called in the directory of a version.
 fn model_name(file: &Path) -> &'static str {
-    if is_gguf(file) { GGUF_FILE } else { MODEL_FILE }
+    match ModelFormat::of(file) {
+        ModelFormat::Wasm => WASM_FILE,
+        _ if is_gguf(file) => GGUF_FILE,
+        ModelFormat::Onnx | ModelFormat::Pipeline => MODEL_FILE,
+    }
 }
 
 /// The path of a version's file for every member, whichever way it lies in this repository.

@@ -31,7 +31,7 @@ use self::{
     reader::{Reader, Stop},
 };
 use crate::{
-    MODEL_BYTES_MAX,
+    MODEL_BYTES_MAX, ModelFormat,
     digest::Sha256,
     foreign::{Foreign, HEAD_BYTES, is_gguf},
     gguf::{self, GgufFacts},
@@ -107,6 +107,11 @@ pub fn scan(model: &Path, limits: &ModelLimits) -> Result<ScannedModel, ScanErro
         return Err(ScanError::Rule(format!(
             "the file has {bytes} bytes: at most {MODEL_BYTES_MAX} are read"
         )));
+    }
+    // Their own crates check them, and neither can name another file.
+    if ModelFormat::of(model) != ModelFormat::Onnx {
+        let sha256 = Sha256::of_file(file).map_err(unreadable)?;
+        return Ok(ScannedModel { sha256, bytes, ..ScannedModel::default() });
     }
     let (found, own) = read(&mut file, bytes, &limits.domains).map_err(|stop| match stop {
         Stop::Read(error) => unreadable(error),

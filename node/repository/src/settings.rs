@@ -15,6 +15,7 @@ mod declared;
 pub mod effective;
 mod file;
 mod folder;
+mod formats;
 mod pbtxt;
 mod rollout;
 mod serving;
@@ -27,8 +28,9 @@ use toml::de::ValueDeserializer;
 pub use check::ELEMENTS_MAX;
 pub use declared::DeclaredTensors;
 pub use file::{Source, nearest};
-pub(crate) use file::{settings_files, settings_place};
+pub(crate) use file::{settings_files, settings_place, settings_text};
 pub use folder::Folder;
+pub(crate) use pbtxt::ENSEMBLE;
 pub use rollout::{RolloutShare, RolloutStep, RolloutSteps};
 pub use serving::{
     Batching, BatchingMode, Cache, Execution, Generate, ModelLimits, Optimization, ReasoningFormat, Sequence,
@@ -66,6 +68,14 @@ pub struct Settings {
     pub warmup: Warmup,
     /// How a language model writes texts.
     pub generate: Generate,
+    /// The steps of a pipeline. `lineside-node-pipeline` reads this key and the next two from the text.
+    pub steps: Option<toml::Value>,
+    /// A pipeline's verdict.
+    pub verdict: Option<toml::Value>,
+    /// The tensors that a pipeline returns.
+    pub outputs: Option<toml::Value>,
+    /// The tensors and limits of a WebAssembly model, which `lineside-node-wasm` reads from the text.
+    pub wasm: Option<toml::Value>,
     /// The sections of tasks by name, each checked by its [`TaskSection`].
     #[serde(skip)]
     pub tasks: BTreeMap<&'static str, toml::Value>,

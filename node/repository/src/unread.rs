@@ -7,7 +7,7 @@ use std::{
     path::{Component, Path},
 };
 
-use crate::{Files, SETTINGS_FILES};
+use crate::{Files, ModelFormat, SETTINGS_FILES};
 use crate::{
     export::{DESCRIPTIONS, folder_of_graph},
     foreign::is_gguf,
@@ -20,6 +20,9 @@ const NAMED_MAX: usize = 4;
 impl Files {
     /// A warning for each. Lists directories, so it is for a load and not for every scan.
     pub fn unread(&self) -> Vec<String> {
+        if self.format() == ModelFormat::Pipeline {
+            return Vec::new();
+        }
         let Ok(model) = self.model.strip_prefix(&self.repository) else { return Vec::new() };
         let Some(Component::Normal(first)) = model.components().next() else { return Vec::new() };
         let first = Path::new(first);

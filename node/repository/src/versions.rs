@@ -8,8 +8,8 @@ use std::{
 
 use lineside_wire::{ModelName, ModelVersion};
 
-use crate::{Layout, Scan, Stamps, layout, read};
-use crate::{digest::Sha256, settings::TaskSchema};
+use crate::{Layout, ModelFormat, PipelineNeeds, Scan, Stamps, VersionId, layout, read};
+use crate::{digest::Sha256, format::pipeline_file, settings::TaskSchema};
 
 /// Longest settings file whose text is compared, in bytes.
 const SETTINGS_BYTES_MAX: u64 = 1 << 20;
@@ -39,6 +39,28 @@ impl RepositoryVersion {
     #[must_use]
     pub fn path(&self) -> PathBuf {
         self.root.join(&self.place)
+    }
+
+    /// What it needs, if it is a pipeline whose file can be read. Reads the disk.
+    #[must_use]
+    pub fn pipeline(&self) -> Option<PipelineNeeds> {
+        // A pipeline has no sections of tasks.
+        PipelineNeeds::read(&self.root, &pipeline_file(&self.root, &self.place, &self.settings)?, &[]).ok()
+    }
+
+    /// Checks that a repository has this version, as one kind of model with settings of that kind. Reads the disk.
+    ///
+    /// # Errors
+    /// Why no node could load it.
+    pub fn check(
+        repository: &Path,
+        id: &VersionId,
+        schema: TaskSchema,
+    ) -> Result<Option<PipelineNeeds>, String> {
+        let files =
+            read(repository, &BTreeSet::new(), schema).map_err(|error| error.to_string())?.files(id)?;
+        let is_pipeline = files.format() == ModelFormat::Pipeline;
+        is_pipeline.then(|| PipelineNeeds::read(&files.repository, &files.settings, schema)).transpose()
     }
 
     /// Changes when the size or time of one of its own files does. Reads the disk.

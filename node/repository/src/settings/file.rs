@@ -53,6 +53,11 @@ pub(crate) fn settings_files(place: &Path) -> impl Iterator<Item = PathBuf> {
     [place.to_owned()].into_iter().chain(triton_path(place))
 }
 
+/// The text of a settings file within the repository, if it can be read.
+pub(crate) fn settings_text(root: &Path, path: &Path) -> Option<String> {
+    read_inside(root, &root.join(path), SETTINGS_BYTES_MAX).ok()
+}
+
 /// `weld.toml`, beside the directory `weld`.
 fn beside_directory(directory: &Path) -> PathBuf {
     let mut name = directory.as_os_str().to_owned();
@@ -142,6 +147,16 @@ impl Source {
         self.is_there.then_some(self.name.as_str())
     }
 
+    /// The file's text; empty if there is none.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// A message with the file and a line of it, counted from 1, in front.
+    pub fn at(&self, line: usize, message: &str) -> String {
+        format!("{} line {line}: {message}", self.name)
+    }
+
     /// What the person who wrote the file should know.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
@@ -156,10 +171,11 @@ impl Source {
         let mut top_keys = Vec::new();
         let parsed = DeTable::parse(&self.text).and_then(|mut document| {
             document.get_mut().iter_mut().for_each(|(_, value)| accept_whole_floats(value, &self.text));
+            let keys = document.get_ref().keys();
+            top_keys.extend(keys.map(|key| (key.span(), key.get_ref().to_string())));
             let mut take = |name: &'static str| document.get_mut().remove(name);
             let sections: Vec<_> =
                 schema.iter().filter_map(|section| Some((section, take(section.name)?))).collect();
-            top_keys.extend(document.get_ref().keys().map(|key| Some(key.span())));
             let mut settings = Settings::deserialize(Deserializer::from(document))?;
             for (section, value) in sections {
                 settings.task_files.extend((section.check)(value.clone().into())?);
@@ -169,10 +185,8 @@ impl Source {
             }
             Ok(settings)
         });
-        parsed.map_err(|error| {
-            let start = error.span().map_or(0, |span| span.start.min(self.text.len()));
-            let before = self.text.get(..start).unwrap_or_default();
-            let number = before.matches('\n').count() + 1;
+        let settings = parsed.map_err(|error| {
+            let number = self.line_at(error.span().map_or(0, |span| span.start));
             let line = self.text.lines().nth(number - 1).unwrap_or_default();
             let key = line.split(['=', '#']).next().unwrap_or_default().trim();
             let message = error.message();
@@ -180,7 +194,7 @@ impl Source {
             match unknown_key(message) {
                 Some((key, mut known)) => {
                     // `Settings` does not know the sections of tasks, which may be what was meant.
-                    if top_keys.contains(&error.span()) {
+                    if top_keys.iter().any(|(span, _)| error.span().as_ref() == Some(span)) {
                         known.extend(schema.iter().map(|section| section.name));
                     }
                     told += &format!(": there is no key {key:?} here");
@@ -193,7 +207,16 @@ impl Source {
                 None => told += &format!(", {key}: {message}"),
             }
             told.lines().collect::<Vec<_>>().join(" ")
-        })
+        })?;
+        let misplaced = top_keys.iter().find_map(|(span, key)| {
+            let reason = settings.misplaced(key)?;
+            Some(format!("{} line {}, {key}: {reason}", self.name, self.line_at(span.start)))
+        });
+        misplaced.map_or(Ok(settings), Err)
+    }
+
+    fn line_at(&self, offset: usize) -> usize {
+        self.text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
     }
 
     /// What is wrong with a key, with its place.

@@ -8,6 +8,7 @@ mod triton;
 
 use std::fmt;
 
+pub(crate) use triton::ENSEMBLE;
 pub(super) use triton::{Config, read};
 
 /// Deepest nesting of messages; Triton's own schema has five.

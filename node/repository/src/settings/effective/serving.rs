@@ -8,7 +8,7 @@ use crate::settings::{
 
 /// Returns the sections of a settings file, without those of tasks.
 pub fn sections(settings: &Settings) -> Vec<Section> {
-    // What was declared is no setting; tasks have rows of their own.
+    // What was declared is no setting; tasks have rows of their own, and the other formats pages of their own.
     let Settings {
         versions,
         copies,
@@ -23,6 +23,10 @@ pub fn sections(settings: &Settings) -> Vec<Section> {
         cache,
         warmup,
         generate,
+        steps: _,
+        verdict: _,
+        outputs: _,
+        wasm: _,
         tasks: _,
         task_files: _,
         declared: _,

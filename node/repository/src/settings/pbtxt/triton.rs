@@ -21,6 +21,10 @@ use crate::settings::{
 /// Bytes of a response cache that is merely switched on; Triton's is as large as its server is told, and shared.
 pub(crate) const RESPONSE_CACHE_BYTES: u64 = 64 << 20;
 
+/// Why an ensemble is rejected. Nearly all real ones have Python steps, so reading the syntax would run few of them.
+pub(crate) const ENSEMBLE: &str = "Triton's ensembles are not read: write the steps as a pipeline in model.toml, as \
+                                   docs/guides/from-triton.md shows under \"Ensembles\"";
+
 /// The fields of a file that may stand there several times.
 const REPEATED: [&str; 7] =
     ["input", "output", "instance_group", "parameters", "model_warmup", "batch_input", "batch_output"];
@@ -57,6 +61,14 @@ impl Config {
 /// The first mistake.
 pub(crate) fn read(text: &str, directory: Option<&str>) -> Result<Config, Mistake> {
     let fields = parse(text)?;
+    let is_ensemble = |field: &&Field| {
+        field.name == "ensemble_scheduling"
+            || (field.name == "platform" && field.text().is_ok_and(|platform| platform == "ensemble"))
+    };
+    // First, because fixing any other mistake would be in vain.
+    if let Some(field) = fields.iter().find(is_ensemble) {
+        return Err(field.wrong(ENSEMBLE));
+    }
     once(&fields, "", &REPEATED)?;
     let mut config = Config::default();
     let batch = fields.iter().find(|field| field.name == "max_batch_size");

@@ -1,0 +1,187 @@
+//! Models that are no graph: a pipeline, whose settings file is the model, and a WebAssembly module.
+//!
+//! Other members get every pipeline as `version/model.toml`, so it has one manifest and one signature wherever it lies.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use lineside_wire::{ModelName, ModelVersion};
+use toml::de::DeTable;
+
+use crate::{
+    Files, SETTINGS_FILES, Stamps, WASM_FILE,
+    export::{Export, names},
+    foreign::{ends_with, is_model, is_wasm},
+    language_model::graph_in,
+    settings::{SettingError, Source, TaskSchema, settings_text},
+};
+
+/// The directory of known answers, beside a pipeline's file.
+pub(crate) const GOLDEN: &str = "golden";
+
+/// The endings of the signatures beside a model's file.
+pub(crate) const SIGNATURES: [&str; 2] = ["onnx.signature", "inherited.onnx.signature"];
+
+/// A pipeline's file in a manifest.
+pub(crate) const SHARED_PIPELINE: &str = "version/model.toml";
+
+/// What runs a version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ModelFormat {
+    /// ONNX Runtime, also for GGUF files and language models.
+    Onnx,
+    /// The WebAssembly interpreter.
+    Wasm,
+    /// The models of its steps.
+    Pipeline,
+}
+
+impl ModelFormat {
+    /// By the name of a model's file.
+    pub fn of(model: &Path) -> Self {
+        let name = model.file_name().unwrap_or_default().to_string_lossy();
+        if is_wasm(&name) {
+            Self::Wasm
+        } else if ends_with(&name, ".toml") {
+            Self::Pipeline
+        } else {
+            Self::Onnx
+        }
+    }
+}
+
+/// What a pipeline asks of the machines that run it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PipelineNeeds {
+    /// The models of its steps, each with the version that it pins.
+    pub models: Vec<(ModelName, Option<ModelVersion>)>,
+    /// How many machines shall have it; 0 is all of them.
+    pub copies: u16,
+    /// Labels that these machines must have.
+    pub place: String,
+}
+
+impl PipelineNeeds {
+    /// Reads a pipeline's file with the parser that a load uses.
+    pub(crate) fn read(root: &Path, file: &Path, schema: TaskSchema) -> Result<Self, String> {
+        let (_, settings) = Source::read(root, file, schema)?;
+        if settings.steps.is_none() {
+            return Err(format!("{} has no [[steps]], so it is no pipeline", file.display()));
+        }
+        Ok(Self { models: settings.step_models(), copies: settings.copies, place: settings.place })
+    }
+}
+
+impl Files {
+    pub fn format(&self) -> ModelFormat {
+        ModelFormat::of(&self.model)
+    }
+
+    /// Checks that the version is one kind of model, and that its settings are for that kind.
+    pub(crate) fn check_format(&self, schema: TaskSchema) -> Result<(), String> {
+        let format = self.format();
+        let model = self.model.strip_prefix(&self.repository).unwrap_or(&self.model);
+        let directory = model.parent().filter(|directory| *directory != Path::new(""));
+        let module = directory.map(|directory| directory.join(WASM_FILE));
+        let model = model.display();
+        if let Some(module) = module.filter(|module| self.repository.join(module).exists())
+            && format == ModelFormat::Onnx
+        {
+            return Err(format!(
+                "there are both {model} and {}, and a version is one model: give each a name of its own, and join \
+                 them in a pipeline",
+                module.display()
+            ));
+        }
+        // The load says what is wrong with settings that cannot be read.
+        let Ok((source, settings)) = Source::read(&self.repository, &self.settings, schema) else {
+            return Ok(());
+        };
+        let wrong = |key, reason: String| Err(source.tell(&SettingError::new(key, reason)));
+        match format {
+            ModelFormat::Onnx | ModelFormat::Wasm if settings.steps.is_some() => wrong(
+                "steps",
+                format!(
+                    "a pipeline has no model file of its own, and there is {model}: give that a name of its own, and \
+                     use it in a step"
+                ),
+            ),
+            ModelFormat::Onnx if settings.wasm.is_some() => {
+                wrong("wasm", format!("this section is for a {WASM_FILE}, and the model is {model}"))
+            }
+            ModelFormat::Wasm if settings.wasm.is_none() => Err(format!(
+                "{model} needs a section [wasm] with its inputs and outputs in {}: see docs/guides/webassembly.md",
+                self.settings.display()
+            )),
+            ModelFormat::Onnx | ModelFormat::Wasm | ModelFormat::Pipeline => Ok(()),
+        }
+    }
+}
+
+/// Whether a settings file is meant as a pipeline. One with a mistake counts, so that its load reports the line, and
+/// what was loaded before keeps serving.
+pub(crate) fn is_pipeline(root: &Path, file: &Path) -> bool {
+    let Some(text) = settings_text(root, file) else { return false };
+    match DeTable::parse(&text) {
+        Ok(document) => ["steps", "step"].into_iter().any(|key| document.get_ref().contains_key(key)),
+        Err(_) => text.contains("steps"),
+    }
+}
+
+/// The file of the version at `place`, if that is a pipeline. `shared` are the settings of all versions of its model.
+pub(crate) fn pipeline_file(root: &Path, place: &Path, shared: &Path) -> Option<PathBuf> {
+    let directory = root.join(place);
+    if !directory.is_dir() {
+        return (ModelFormat::of(place) == ModelFormat::Pipeline).then(|| place.to_owned());
+    }
+    if has_model_file(&directory) {
+        return None;
+    }
+    let own = place.join(SETTINGS_FILES[0]);
+    let file = if fs::symlink_metadata(root.join(&own)).is_ok() { own } else { shared.to_owned() };
+    is_pipeline(root, &file).then_some(file)
+}
+
+/// Whether a directory holds a graph or a module, usable or not.
+pub(crate) fn has_model_file(directory: &Path) -> bool {
+    names(directory).iter().any(|name| is_model(name) || is_wasm(name))
+        || graph_in(directory).is_some()
+        || Export::find(directory, directory).is_ok_and(|export| export.is_some())
+}
+
+/// The module in a directory: `model.wasm`, or the only one.
+pub(crate) fn module_in(directory: &Path) -> Option<PathBuf> {
+    let modules: Vec<_> = names(directory).into_iter().filter(|name| is_wasm(name)).collect();
+    match (modules.iter().find(|name| name.eq_ignore_ascii_case(WASM_FILE)), &modules[..]) {
+        (Some(module), _) | (None, [module]) => Some(module.into()),
+        (None, _) => None,
+    }
+}
+
+/// The files of a pipeline: its own, its signatures and its known answers.
+pub(crate) fn pipeline_stamps(root: &Path, file: &Path) -> Stamps {
+    let signatures = SIGNATURES.map(|ending| file.with_extension(ending));
+    let stamps = Stamps::default().with_files(root, signatures.iter().map(PathBuf::as_path).chain([file]));
+    // At the top of the repository, other models lie beside it.
+    match file.parent().filter(|directory| *directory != Path::new("")) {
+        Some(directory) => stamps.with_directory(root, directory, &|path| path.starts_with(GOLDEN)),
+        None => stamps,
+    }
+}
+
+/// These files by the paths that they have for every member; `None` where one lies outside, or is no file.
+pub(crate) fn shared_files(root: &Path, file: &Path, stamps: &Stamps) -> Option<BTreeMap<String, PathBuf>> {
+    let file = root.join(file);
+    let shared = |path: &Path| {
+        let real = fs::canonicalize(path).ok().filter(|real| real.starts_with(root) && real.is_file())?;
+        let within = path.strip_prefix(file.parent()?).ok()?.to_str()?;
+        Some((if path == file { SHARED_PIPELINE.to_owned() } else { format!("version/{within}") }, real))
+    };
+    stamps.paths().map(shared).collect()
+}
+
+#[cfg(test)]
+mod tests;

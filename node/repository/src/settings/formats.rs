@@ -1,0 +1,53 @@
+//! The keys of a settings file that belong to one model format. Pure.
+
+use lineside_wire::{ModelName, ModelVersion};
+
+use super::Settings;
+
+/// The top-level keys that a pipeline applies. The others concern what its steps' models have: sessions and tasks.
+const OF_PIPELINE: [&str; 9] =
+    ["steps", "verdict", "outputs", "versions", "copies", "place", "rollout", "queue", "cache"];
+
+/// The keys that mean something only beside `steps`.
+const NEED_STEPS: [&str; 2] = ["verdict", "outputs"];
+
+/// The sections that only ONNX Runtime applies.
+const NOT_OF_WASM: [&str; 5] = ["execution", "generate", "batching", "sequence", "warmup"];
+
+impl Settings {
+    /// The models of a pipeline's steps, each once, with the version that it pins.
+    ///
+    /// Rights are checked against this list, so every valid name counts, whatever else is wrong with its step.
+    pub fn step_models(&self) -> Vec<(ModelName, Option<ModelVersion>)> {
+        let steps = self.steps.iter().filter_map(toml::Value::as_array).flatten();
+        let models = steps.filter_map(|step| {
+            let version = step.get("version").and_then(toml::Value::as_integer);
+            let version = version.and_then(|number| u64::try_from(number).ok()).map(ModelVersion);
+            Some((step.get("model")?.as_str()?.parse().ok()?, version))
+        });
+        let mut models: Vec<_> = models.collect();
+        models.sort();
+        models.dedup();
+        models
+    }
+
+    /// Why a top-level key of the file means nothing beside the others, if it does not.
+    pub(super) fn misplaced(&self, key: &str) -> Option<&'static str> {
+        let has_threads = self.instances.threads() != 1 || self.instances.spinning == Some(true);
+        match (&self.steps, &self.wasm) {
+            (Some(_), _) | (_, Some(_)) if key == "instances" && has_threads => {
+                Some("only `count` has an effect on a model without a graph: remove `threads` and `spinning`")
+            }
+            (Some(_), _) if !OF_PIPELINE.contains(&key) => {
+                Some("it has no effect on a pipeline: set it in the model.toml of a step's model")
+            }
+            (None, _) if NEED_STEPS.contains(&key) => Some(
+                "it belongs to a pipeline, and there are no [[steps]]; the verdict of one model is [predict.verdict]",
+            ),
+            (None, Some(_)) if NOT_OF_WASM.contains(&key) => {
+                Some("it has no effect on a WebAssembly model: remove it")
+            }
+            _ => None,
+        }
+    }
+}
