@@ -121,7 +121,20 @@ impl Http {
     /// # Errors
     /// As [`Http::get`].
     pub async fn put(&mut self, path: &str, body: &[u8]) -> io::Result<HttpAnswer> {
-        self.send(Method::PUT, path, &[], Bytes::copy_from_slice(body)).await
+        self.put_with(path, &[], body).await
+    }
+
+    /// Like [`Http::put`], with headers.
+    ///
+    /// # Errors
+    /// As [`Http::get`].
+    pub async fn put_with(
+        &mut self,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &[u8],
+    ) -> io::Result<HttpAnswer> {
+        self.send(Method::PUT, path, headers, Bytes::copy_from_slice(body)).await
     }
 
     /// Sends an inference. The deadline is told to the gateway; holding it is the caller's business.

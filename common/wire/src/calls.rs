@@ -502,7 +502,8 @@ impl MemberState {
     /// Never: the fields can be encoded.
     #[must_use]
     pub fn extensions(&self) -> Option<Vec<u8>> {
-        let desired = self.shared.as_ref().and_then(|shared| Some((shared.desired?, &shared.idle)));
+        let desired =
+            self.shared.as_ref().and_then(|shared| Some((shared.desired?, &shared.idle, &shared.pipelines)));
         let is_empty = self.diagnostics.is_empty() && desired.is_none() && self.settings.is_none();
         let fields = (&self.diagnostics, desired, self.settings);
         (!is_empty).then(|| rmp_serde::to_vec(&fields).expect("our own types are serializable"))

@@ -107,6 +107,47 @@ pub struct SharedModels {
     /// The highest versions in its repository that do not serve, by model: a rollback can return to them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub idle: BTreeMap<ModelName, Vec<ModelVersion>>,
+    /// The pipelines that serve there or are about to: the member needs the models of their steps.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pipelines: Vec<SharedPipeline>,
+}
+
+/// One version of a pipeline.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SharedPipeline {
+    /// The pipeline's name.
+    pub name: ModelName,
+    /// Its version.
+    pub version: ModelVersion,
+    /// The models of its steps.
+    pub models: Vec<UsedModel>,
+}
+
+/// The model of a pipeline's step.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct UsedModel {
+    /// The model's name.
+    pub name: ModelName,
+    /// The version that the step pins; `None` is the one that serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<ModelVersion>,
+}
+
+impl UsedModel {
+    /// Whether the step can run this version.
+    #[must_use]
+    pub fn matches(&self, name: &ModelName, version: ModelVersion) -> bool {
+        self.name == *name && self.version.is_none_or(|pinned| pinned == version)
+    }
+}
+
+impl fmt::Display for UsedModel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.version {
+            Some(version) => write!(f, "{} version {version}", self.name),
+            None => write!(f, "{}", self.name),
+        }
+    }
 }
 
 /// One version of a model on one member.
@@ -214,6 +255,23 @@ pub struct HeldPieces {
 }
 
 impl ModelManifest {
+    /// Whether the version has an ONNX or GGUF file. Members of earlier releases load no other.
+    #[must_use]
+    pub fn has_graph(&self) -> bool {
+        self.has_extension("onnx") || self.has_extension("gguf")
+    }
+
+    /// Whether the version has a WebAssembly module. One with neither that nor a graph is a pipeline.
+    #[must_use]
+    pub fn has_module(&self) -> bool {
+        self.has_extension("wasm")
+    }
+
+    fn has_extension(&self, wanted: &str) -> bool {
+        let mut extensions = self.files.iter().filter_map(|file| file.path.rsplit_once('.'));
+        extensions.any(|(_, extension)| extension.eq_ignore_ascii_case(wanted))
+    }
+
     /// As the payload of `models.offer`: a request's document has no room for thousands of hashes.
     ///
     /// # Panics

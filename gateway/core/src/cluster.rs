@@ -268,7 +268,7 @@ pub trait JobBackend {
     /// The sessions that run this model, for jobs, which take those that nobody else wants.
     fn sessions(&self, model: &str) -> Sessions {
         let _ = model;
-        Sessions { all: 1, free: 1 }
+        Sessions { all: 1, free: 1, nodes: 1 }
     }
 
     /// From now on, calls by way of this cluster give way to those of others.
@@ -282,6 +282,12 @@ pub trait ModelUpload: Send {
     /// # Errors
     /// They cannot be kept.
     fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<(), Fault>>;
+
+    /// All of it is there: the models of its steps, if it is a pipeline. The caller needs the right to each.
+    ///
+    /// # Errors
+    /// It is a text, and no pipeline.
+    fn step_models(&mut self) -> BoxFuture<'_, Result<Vec<ModelName>, Fault>>;
 
     /// All of it is there: brings it into the cluster.
     ///
@@ -319,6 +325,8 @@ pub struct Sessions {
     pub all: usize,
     /// Those that run nothing, as far as is known.
     pub free: usize,
+    /// The nodes that have them: one bit for each place in the member list, modulo 64.
+    pub nodes: u64,
 }
 
 impl Sessions {

@@ -306,6 +306,10 @@ impl ModelUpload for Upload {
         Box::pin(async { Ok(()) })
     }
 
+    fn step_models(&mut self) -> BoxFuture<'_, Result<Vec<ModelName>, Fault>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
     fn finish(self: Box<Self>, _options: PushOptions) -> BoxFuture<'static, Result<PushedModel, Fault>> {
         Box::pin(async move {
             let version = self.version.unwrap_or(ModelVersion(1)).to_string();

@@ -33,7 +33,10 @@ pub fn is_inheritable(path: &str) -> bool {
 #[must_use]
 pub fn inherited<'a>(base: &'a ModelManifest, pushed: &[&str]) -> Vec<&'a ManifestFile> {
     let has = |names: &[&str]| pushed.iter().any(|path| names.contains(&within(path)));
-    if has(&SETTINGS) {
+    // The settings of one format mean nothing to another, and a pipeline's are the model itself.
+    let is_module = pushed.iter().any(|path| within(path) == "model.wasm");
+    let is_same_format = if base.has_graph() { !is_module } else { is_module && base.has_module() };
+    if has(&SETTINGS) || !is_same_format {
         return Vec::new();
     }
     let is_described = has(&DESCRIPTIONS) || pushed.iter().any(|path| path.ends_with(".gguf"));
@@ -84,5 +87,16 @@ mod tests {
         assert_eq!(inherits(&["version/model.onnx", "version/labels.txt"]), ["model.toml", "tokenizer.json"]);
         assert_eq!(inherits(&["version/model.gguf"]), ["model.toml"]);
         assert_eq!(inherits(&["version/model.onnx", "config.pbtxt"]), [""; 0]);
+    }
+
+    #[test]
+    fn settings_are_inherited_only_within_a_format() {
+        let files = ["version/model.onnx", "version/model.wasm", "version/model.toml"];
+        for (before, pushed) in files.iter().flat_map(|before| files.map(|pushed| (*before, pushed))) {
+            let file = |path: &str| ManifestFile { path: path.to_owned(), bytes: 0, pieces: Vec::new() };
+            let base = ModelManifest { files: vec![file("model.toml"), file(before)] };
+            let inherits = before == pushed && pushed != files[2];
+            assert_eq!(!inherited(&base, &[pushed]).is_empty(), inherits, "{pushed} after {before}");
+        }
     }
 }

@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 
 use lineside_wire::{ModelCopy, ModelName, NodeId, SharedModels};
 
-use crate::fetch::mixed;
+use crate::{
+    fetch::mixed,
+    pipelines::{FORMAT_LABEL, described, has_new_format, held, is_excluded, models_of, uses_of},
+};
 
 /// A machine that could have a version.
 #[derive(Clone, Copy, Debug)]
@@ -26,12 +29,18 @@ pub enum Placement {
     ByHand,
     /// It is one of those that shall have it.
     Chosen,
+    /// A pipeline there uses it.
+    ForPipeline,
     /// Enough others shall have it.
     NotNeeded,
     /// A person put another file there under the same version, which serves there.
     OtherFile,
     /// Its labels are not those that the model asks for.
     OtherLabels,
+    /// It is a pipeline, and the labels are not those that a step's model asks for.
+    OtherStepLabels,
+    /// It runs a release that cannot load the model's format.
+    EarlierRelease,
     /// It has not enough memory for models.
     NoMemory,
 }
@@ -40,7 +49,7 @@ impl Placement {
     /// Whether the machine shall have it.
     #[must_use]
     pub const fn has(self) -> bool {
-        matches!(self, Self::ByHand | Self::Chosen)
+        matches!(self, Self::ByHand | Self::Chosen | Self::ForPipeline)
     }
 
     /// For a person.
@@ -49,6 +58,9 @@ impl Placement {
         match self {
             Self::ByHand => "a person put it there",
             Self::Chosen => "it is chosen",
+            Self::ForPipeline => "a pipeline there uses it",
+            Self::OtherStepLabels => "its labels do not match the settings of a step's model",
+            Self::EarlierRelease => "its release runs neither pipelines nor WebAssembly",
             Self::NotNeeded => "enough other machines have it",
             Self::OtherFile => "a person put another file there under this version",
             Self::OtherLabels => "its labels do not match the model's settings",
@@ -62,27 +74,42 @@ impl Placement {
 pub fn place(copy: &ModelCopy, machines: &[Machine<'_>]) -> BTreeMap<NodeId, Placement> {
     let mut places = BTreeMap::new();
     let mut fitting = Vec::new();
+    let steps = models_of(copy, machines).unwrap_or_default().iter();
+    let steps: Vec<_> = steps.filter_map(|used| Some((used, described(used, machines)?))).collect();
     for Machine { node, shared } in machines {
+        let lacking = steps.iter().filter(|(used, _)| held(shared, used).next().is_none());
+        let memory_bytes =
+            lacking.map(|(_, model)| model.memory_bytes).fold(copy.memory_bytes, u64::saturating_add);
         let is_same = |other: &&ModelCopy| other.name == copy.name && other.version == copy.version;
         let mut here = shared.copies.iter().filter(is_same);
         if let Some(by_hand) = here.clone().find(|own| own.by_hand) {
             let is_it = by_hand.manifest == copy.manifest;
             places.insert(*node, if is_it { Placement::ByHand } else { Placement::OtherFile });
+        } else if has_new_format(copy) && shared.desired.is_none() {
+            places.insert(*node, Placement::EarlierRelease);
         } else if !has_labels(shared, &copy.place) {
             places.insert(*node, Placement::OtherLabels);
-        } else if here.all(|own| own.partial) && !has_memory(shared, copy) {
+        } else if steps.iter().any(|(_, model)| is_excluded(shared, model)) {
+            places.insert(*node, Placement::OtherStepLabels);
+        } else if (here.all(|own| own.partial) || copy.memory_bytes < memory_bytes)
+            && !has_memory(shared, &copy.name, memory_bytes)
+        {
             places.insert(*node, Placement::NoMemory);
         } else {
-            fitting.push((order(&copy.name, *node), *node));
+            fitting.push((order(&copy.name, *node), *node, uses_of(shared, copy).next().is_some()));
         }
     }
     let by_hand = places.values().filter(|place| **place == Placement::ByHand).count();
     let asked = asked_copies(copy, machines);
     let wanted = if asked == 0 { usize::MAX } else { usize::from(asked) };
     fitting.sort_unstable_by(|a, b| b.cmp(a));
-    for (at, (_, node)) in fitting.into_iter().enumerate() {
-        let is_chosen = at < wanted.saturating_sub(by_hand);
-        places.insert(node, if is_chosen { Placement::Chosen } else { Placement::NotNeeded });
+    for (at, (_, node, is_used)) in fitting.into_iter().enumerate() {
+        let place = match (at < wanted.saturating_sub(by_hand), is_used) {
+            (true, _) => Placement::Chosen,
+            (false, true) => Placement::ForPipeline,
+            (false, false) => Placement::NotNeeded,
+        };
+        places.insert(node, place);
     }
     places
 }
@@ -102,8 +129,9 @@ pub fn asked_copies(copy: &ModelCopy, machines: &[Machine<'_>]) -> u16 {
 }
 
 /// Whether a machine has all labels of a text such as `line=4, gpu=yes`.
-fn has_labels(shared: &SharedModels, place: &str) -> bool {
-    let mut wanted = place.split(',').map(str::trim).filter(|label| !label.is_empty());
+pub(crate) fn has_labels(shared: &SharedModels, place: &str) -> bool {
+    let mut wanted =
+        place.split(',').map(str::trim).filter(|label| !label.is_empty() && *label != FORMAT_LABEL);
     wanted.all(|label| {
         let (name, value) = label.split_once('=').unwrap_or((label, ""));
         shared.labels.get(name.trim()).is_some_and(|own| own == value.trim())
@@ -124,9 +152,9 @@ pub(crate) fn memory_besides(copies: &[ModelCopy], name: &ModelName) -> u64 {
     taken.into_values().map(|(serving, largest)| serving.max(largest)).fold(0, u64::saturating_add)
 }
 
-fn has_memory(shared: &SharedModels, copy: &ModelCopy) -> bool {
-    let taken = memory_besides(&shared.copies, &copy.name);
-    shared.memory_bytes == 0 || taken.saturating_add(copy.memory_bytes) <= shared.memory_bytes
+fn has_memory(shared: &SharedModels, name: &ModelName, needed: u64) -> bool {
+    let taken = memory_besides(&shared.copies, name);
+    shared.memory_bytes == 0 || taken.saturating_add(needed) <= shared.memory_bytes
 }
 
 /// A machine's place in the order of a model: the largest is the first. All versions of a model have one order, so that a new

@@ -4,10 +4,17 @@
 
 use std::collections::BTreeMap;
 
-use lineside_wire::{ModelCopy, ModelName, ModelVersion, NodeId, SharedModels, VersionState};
+use lineside_wire::{
+    ContentHash, Diagnostic, ModelCopy, ModelName, ModelVersion, NodeId, SharedModels, SharedPipeline,
+    VersionState,
+};
 
 use crate::{
-    DesiredState, KnownModels, Machine, Placement, legacy::is_restored, place, placement::memory_besides,
+    DesiredState, KnownModels, Machine, Placement,
+    legacy::is_restored,
+    pipelines::{self, is_awaited, is_pinned, models_of},
+    place,
+    placement::memory_besides,
 };
 
 /// A member as the others know it.
@@ -28,6 +35,10 @@ pub struct Own<'a> {
     pub node: NodeId,
     /// What it has whole: copies, and what a person put into its repository.
     pub copies: &'a [ModelCopy],
+    /// The pipelines that serve on it or are about to.
+    pub pipelines: &'a [SharedPipeline],
+    /// The versions in its repository that do not serve.
+    pub idle: &'a BTreeMap<ModelName, Vec<ModelVersion>>,
     /// What it remembers.
     pub known: &'a KnownModels,
     /// Which versions may serve, and with which content.
@@ -55,6 +66,8 @@ pub struct Plan {
     pub conflicts: Vec<Conflict>,
     /// What is not fetched because there is no memory for it.
     pub too_large: Vec<ModelCopy>,
+    /// Why pipelines that are here cannot be placed.
+    pub diagnostics: Vec<Diagnostic>,
 }
 
 /// A version to be fetched, and who has it.
@@ -90,6 +103,10 @@ pub fn plan(own: Own<'_>, members: &[ListedMember<'_>]) -> Plan {
         copies: own.copies.to_vec(),
         labels: own.labels.clone(),
         memory_bytes: own.memory_bytes,
+        pipelines: own.pipelines.to_vec(),
+        idle: own.idle.clone(),
+        // Placement asks only whether there is one, which earlier releases lack.
+        desired: Some(ContentHash::from_bytes([0; 32])),
         ..SharedModels::default()
     };
     let view = View::new(own, members, &shared);
@@ -97,8 +114,15 @@ pub fn plan(own: Own<'_>, members: &[ListedMember<'_>]) -> Plan {
     for copy in own.copies {
         view.judge(copy, &mut plan);
     }
-    let old = old_versions(&own, &view.contents);
-    plan.serve.retain(|copy| !old.contains(&copy));
+    let mut old = old_versions(&own, &view.contents);
+    old.retain(|copy| !is_pinned(copy, &view.machines));
+    // A pipeline that is loaded before its models have come would be listed as failed.
+    let waits = |copy: &ModelCopy| {
+        let models = models_of(copy, &view.machines).filter(|_| !copy.serves).unwrap_or_default();
+        models.iter().any(|used| is_awaited(used, &shared, &view.machines))
+    };
+    plan.serve.retain(|copy| !old.contains(&copy) && !waits(copy));
+    plan.diagnostics = pipelines::diagnostics(Machine { node: own.node, shared: &shared }, &view.machines);
     plan.discard.extend(old.into_iter().cloned());
     view.fetch(&mut plan);
     plan
@@ -201,7 +225,7 @@ impl<'a> View<'a> {
             let taken = memory_besides(self.own.copies, &winner.name).saturating_add(fetched);
             let is_full = self.own.memory_bytes != 0 && self.own.memory_bytes < taken.saturating_add(needed);
             match place(&wanted, &self.machines).get(&self.own.node) {
-                Some(Placement::Chosen | Placement::ByHand) if !is_full => {
+                Some(place) if place.has() && !is_full => {
                     fetched = fetched.saturating_add(needed);
                     plan.fetch.push(Wanted {
                         whole: self.having(winner, false),
@@ -209,10 +233,8 @@ impl<'a> View<'a> {
                         copy: ModelCopy { by_hand: false, partial: true, serves: false, ..wanted },
                     });
                 }
-                Some(Placement::Chosen | Placement::ByHand | Placement::NoMemory) => {
-                    plan.too_large.push(wanted);
-                }
-                Some(Placement::NotNeeded | Placement::OtherFile | Placement::OtherLabels) | None => {}
+                Some(place) if place.has() || *place == Placement::NoMemory => plan.too_large.push(wanted),
+                Some(_) | None => {}
             }
         }
     }
@@ -223,7 +245,19 @@ impl<'a> View<'a> {
         let is_here =
             here.any(|copy| copy.manifest == winner.manifest || (copy.by_hand && self.own.may_serve(copy)));
         let mut same = self.contents[version].iter().filter(|copy| copy.manifest == winner.manifest);
-        !is_here && same.any(|copy| copy.serves) && !self.own.known.is_deleted(winner, self.own.desired)
+        !is_here
+            && (same.any(|copy| copy.serves) || self.is_needed_before_it_serves(winner))
+            && !self.own.known.is_deleted(winner, self.own.desired)
+    }
+
+    /// Whether a pipeline here pins this version, or it is the newest of a pipeline, which may have been pushed to a machine
+    /// that cannot run it.
+    fn is_needed_before_it_serves(&self, copy: &ModelCopy) -> bool {
+        let mut used = self.own.pipelines.iter().flat_map(|pipeline| &pipeline.models);
+        let is_newest =
+            || self.winners.range(key(copy)..).nth(1).is_none_or(|((name, _), _)| *name != copy.name);
+        used.any(|used| used.name == copy.name && used.version == Some(copy.version))
+            || (models_of(copy, &self.machines).is_some() && is_newest())
     }
 
     /// The others that have this content, whole or in part.
@@ -380,6 +414,8 @@ pub(crate) mod tests {
             let own = Own {
                 node: node_id("own"),
                 copies: own,
+                pipelines: &[],
+                idle: &BTreeMap::new(),
                 known,
                 desired: &self.desired,
                 labels: &BTreeMap::new(),

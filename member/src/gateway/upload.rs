@@ -15,7 +15,7 @@ use lineside_disk::{self as disk, FileWorkError, FileWorker};
 use lineside_distribution::Manifest;
 use lineside_gateway::{ModelUpload, PushOptions, PushedModel};
 use lineside_mesh::{Destination, Mesh};
-use lineside_node::received_path;
+use lineside_node::{received_path, received_steps};
 use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
 use tokio::time::timeout;
 
@@ -38,8 +38,6 @@ pub(crate) struct Upload {
     /// Who sends it.
     by: String,
     cluster_state: Arc<ClusterState>,
-    /// Members that share their models: where one has no room, the next may.
-    to: Vec<Destination>,
     mesh: Mesh,
     files: FileWorker,
     file: Arc<File>,
@@ -82,8 +80,7 @@ impl Upload {
         mesh: Mesh,
     ) -> Result<Self, Fault> {
         let roster = cluster_state.roster();
-        let rows = push_targets(roster.rows());
-        if rows.is_empty() {
+        if push_targets(roster.rows()).is_empty() {
             let text = "no member of this cluster has model distribution on (node.share): copy the file to each of them";
             return Err(Fault::new(FaultCode::ModelUnavailable, text));
         }
@@ -98,12 +95,10 @@ impl Upload {
             open.map_err(|error| error.to_string())
         };
         let file = Arc::new(files.run(open).await.map_err(|error| not_written(&error))?);
-        let to = rows.iter().map(|row| Destination { node: row.node, address: row.address }).collect();
         Ok(Self {
             name,
             version,
             by,
-            to,
             cluster_state,
             mesh,
             files,
@@ -145,14 +140,27 @@ impl Upload {
         let write = move || (&*file).write_all(&bytes).map_err(|error| error.to_string());
         self.files.run(write).await.map_err(|error| not_written(&error))
     }
+
+    /// Writes what has come, and reads the steps if the file is a text.
+    async fn read_steps(&mut self) -> Result<Vec<ModelName>, Fault> {
+        self.flush().await?;
+        let (shared, file) = (self.shared.clone().unwrap_or_default(), self.path.0.clone());
+        let steps = self.files.run(move || Ok(received_steps(&shared, &file))).await;
+        steps.map_err(|error| not_written(&error))?.map_err(|why| Fault::new(FaultCode::InvalidRequest, why))
+    }
 }
 
 impl ModelUpload for Upload {
     fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<(), Fault>> {
         Box::pin(async move {
             self.buffer.extend_from_slice(&bytes);
-            if self.buffer.len() < WRITTEN_AT_ONCE { Ok(()) } else { self.flush().await }
+            // A text of this length is no pipeline, and is rejected before its rest comes.
+            if self.buffer.len() < WRITTEN_AT_ONCE { Ok(()) } else { self.read_steps().await.map(drop) }
         })
+    }
+
+    fn step_models(&mut self) -> BoxFuture<'_, Result<Vec<ModelName>, Fault>> {
+        Box::pin(self.read_steps())
     }
 
     fn finish(mut self: Box<Self>, options: PushOptions) -> BoxFuture<'static, Result<PushedModel, Fault>> {
@@ -172,9 +180,12 @@ impl ModelUpload for Upload {
                 files,
                 validate: !options.force,
             };
-            let mut members = self.to.iter().copied().peekable();
+            let roster = self.cluster_state.roster();
+            // Where one has no room, the next may.
+            let mut members = push.targets(roster.rows()).map_err(fault_of)?.into_iter().peekable();
             let sent = loop {
-                let to = members.next().expect("there is one, and the last one's word counts");
+                let row = members.next().expect("there is one, and the last one's word counts");
+                let to = Destination { node: row.node, address: row.address };
                 match Box::pin(push.send(&self.mesh, to, |_| {})).await {
                     Err(PushError::Refused(fault))
                         if matches!(fault.code, FaultCode::LimitExceeded | FaultCode::Busy)

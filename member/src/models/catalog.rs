@@ -10,13 +10,13 @@ use std::{
 
 use lineside_client::{Roster, Standing};
 use lineside_distribution::{
-    DesiredState, Differences, Inventory, KnownModels, KnownVersion, ListedMember, Manifest, Own, Plan,
-    Store, StoredCopy, Wanted, plan,
+    DesiredState, Differences, Inventory, KnownModels, KnownVersion, ListedMember, Machine, Manifest, Own,
+    Plan, Store, StoredCopy, Wanted, plan, release_warnings,
 };
 use lineside_node::{ClusterModels, ModelUsage, REMOVED, Replica, RepositoryVersion, VersionFiles};
 use lineside_wire::{
     COPIES_MAX, ContentHash, DesiredModel, Diagnostic, MemberRow, ModelCopy, ModelInfo, ModelName,
-    ModelVersion, NodeId, Severity, SharedModels, problem,
+    ModelVersion, NodeId, Severity, SharedModels, SharedPipeline, problem,
 };
 use tokio::time::Instant;
 
@@ -24,6 +24,7 @@ use super::{
     COPIES_DIRECTORY, PieceServer,
     desired::Records,
     loads::{ModelLoads, ServingVersion},
+    pipelines::LocalPipelines,
     repository::{LateRollouts, idle, stamped},
     requests::Reply,
     server::{Request, VersionSource},
@@ -110,6 +111,7 @@ pub(crate) struct Catalog {
     /// Of what people put into the repository.
     manifests: BTreeMap<VersionKey, Hashed>,
     loads: ModelLoads,
+    pipelines: LocalPipelines,
     old_versions: usize,
 }
 
@@ -152,6 +154,7 @@ impl Catalog {
             known,
             manifests: BTreeMap::new(),
             loads: ModelLoads::default(),
+            pipelines: LocalPipelines::default(),
             old_versions: usize::try_from(config.node.old_versions).unwrap_or(usize::MAX),
         })
     }
@@ -159,14 +162,22 @@ impl Catalog {
     /// What the node begins with, before anything is heard of the others.
     pub(crate) fn at_start(&self) -> ClusterModels {
         let copies: Vec<_> = self.stored.iter().map(|stored| stored.copy.clone()).collect();
-        self.cluster_models(&plan(self.own(&copies, false), &[]), &BTreeSet::new())
+        self.cluster_models(&plan(self.own(&copies, &[], &BTreeMap::new(), false), &[]), &BTreeSet::new())
     }
 
-    fn own<'a>(&'a self, copies: &'a [ModelCopy], is_settled: bool) -> Own<'a> {
+    fn own<'a>(
+        &'a self,
+        copies: &'a [ModelCopy],
+        pipelines: &'a [SharedPipeline],
+        idle: &'a BTreeMap<ModelName, Vec<ModelVersion>>,
+        is_settled: bool,
+    ) -> Own<'a> {
         let Self { own, known, labels, memory_bytes, old_versions, .. } = self;
         Own {
             node: *own,
             copies,
+            pipelines,
+            idle,
             known,
             desired: &self.records.desired,
             labels,
@@ -213,7 +224,8 @@ impl Catalog {
         }
         let serving = files.iter().filter(|files| !files.is_copy).map(|files| key(files)).collect();
         self.known.look_for_deleted(&serving, &self.records.desired);
-        let mut plan = plan(self.own(&copies, is_settled), &members);
+        let pipelines = self.announced_pipelines(&copies);
+        let mut plan = plan(self.own(&copies, &pipelines, &idle, is_settled), &members);
         // Before anything is deleted or confirmed.
         let unsaved = self.save().err().map(|error| {
             replies.iter_mut().for_each(|reply| reply.fail_unsaved(&error));
@@ -246,18 +258,34 @@ impl Catalog {
         let late = self.late_rollouts.waiting(&roster, self.own, &copies, &models);
         copies.retain(|copy| !plan.discard.contains(copy));
         let desired = self.publish();
+        let shared = self.shared(copies, idle, pipelines);
+        let warnings = release_warnings(
+            Machine { node: self.own, shared: &shared },
+            &machines(&members, self.own),
+            &name_of,
+        );
         Decision {
-            shared: self.shared(copies, idle),
+            shared,
             cluster: self.cluster_models(&plan, &late),
             sources: self.sources(),
             problem,
-            diagnostics: diagnostics.into_iter().chain(unsaved).collect(),
+            diagnostics: [diagnostics, plan.diagnostics, warnings]
+                .into_iter()
+                .flatten()
+                .chain(unsaved)
+                .collect(),
             desired,
             replies,
             fetch: plan.fetch,
             is_unfinished,
             waiting,
         }
+    }
+
+    fn announced_pipelines(&self, copies: &[ModelCopy]) -> Vec<SharedPipeline> {
+        let Records { desired, files } = &self.records;
+        let is_withheld = |name: &ModelName, version| files.withheld(desired, name, version).is_some();
+        self.pipelines.announced(copies, &self.versions, is_withheld, desired)
     }
 
     /// Takes over the copies that have arrived and the listing of the repository, and drops pushes that were abandoned.
@@ -322,6 +350,7 @@ impl Catalog {
         &self,
         mut copies: Vec<ModelCopy>,
         idle: BTreeMap<ModelName, Vec<ModelVersion>>,
+        pipelines: Vec<SharedPipeline>,
     ) -> SharedModels {
         copies.truncate(COPIES_MAX);
         SharedModels {
@@ -331,6 +360,7 @@ impl Catalog {
             memory_bytes: self.memory_bytes,
             desired: self.published.as_ref().map(|(_, digest)| *digest),
             idle,
+            pipelines,
         }
     }
 
@@ -382,11 +412,18 @@ impl Catalog {
             let model = models.iter().find(|model| model.name == *name && model.version == version);
             model.and_then(|model| model.engine.as_ref()).map_or(0, |engine| engine.memory_bytes)
         };
+        self.pipelines.follow(&self.stored);
         let mut copies = Vec::new();
         for ((name, version), Hashed { of: files, manifest, .. }) in &self.manifests {
             // The model's own file, whatever its form: its settings may stay when somebody deletes it.
             let own = files.files.range("version/".to_owned()..).next().map(|(_, file)| file);
-            let file = files.files.get("version/model.onnx").or(own);
+            let has_graph = manifest.as_ref().is_some_and(|manifest| manifest.document().has_graph());
+            let usual: &[&str] = if has_graph {
+                &["version/model.onnx"]
+            } else {
+                &["version/model.wasm", "version/model.toml"]
+            };
+            let file = usual.iter().find_map(|path| files.files.get(*path)).or(own);
             let (Some(file), Some(manifest)) = (file, manifest) else { continue };
             let others = members.iter().filter(|member| member.node != self.own);
             let others = others.flat_map(|member| &member.shared.copies);
@@ -394,7 +431,7 @@ impl Catalog {
             let KnownVersion { origin, since_ms, changed_ms, .. } =
                 self.known.found(found, others, self.own, now_ms()).clone();
             let (wanted, why_more) = self.loads.copies(name, files.copies);
-            copies.push(ModelCopy {
+            let mut told = ModelCopy {
                 name: name.clone(),
                 version: *version,
                 manifest: manifest.hash(),
@@ -409,7 +446,9 @@ impl Catalog {
                 partial: false,
                 serves: true,
                 why_more,
-            });
+            };
+            self.pipelines.describe(&mut told, manifest.document());
+            copies.push(told);
         }
         for stored @ StoredCopy { copy, .. } in &self.stored {
             let serving = files.iter().find(|files| is_of(files, stored));
@@ -420,6 +459,7 @@ impl Catalog {
                 (told.copies, told.why_more) = self.loads.copies(&copy.name, files.copies);
                 told.place.clone_from(&files.place);
             }
+            self.pipelines.describe(&mut told, stored.manifest.document());
             copies.push(told);
         }
         copies
@@ -486,6 +526,12 @@ fn is_of(files: &VersionFiles, stored: &StoredCopy) -> bool {
 
 fn key(files: &VersionFiles) -> VersionKey {
     (files.name.clone(), files.version)
+}
+
+/// The other members that take part.
+fn machines<'a>(members: &[ListedMember<'a>], own: NodeId) -> Vec<Machine<'a>> {
+    let present = members.iter().filter(|member| member.is_present && member.node != own);
+    present.map(|member| Machine { node: member.node, shared: member.shared }).collect()
 }
 
 fn listed(row: &MemberRow) -> Option<ListedMember<'_>> {

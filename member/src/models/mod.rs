@@ -15,6 +15,7 @@ mod fetcher;
 mod fetches;
 mod inherit;
 mod loads;
+mod pipelines;
 mod push;
 mod repository;
 mod requests;

@@ -8,8 +8,8 @@ use lineside_disk::FileWorker;
 use lineside_distribution::{Manifest, read_piece};
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound, Reply};
 use lineside_wire::{
-    Empty, Fault, MemberRow, ModelName, ModelVersion, OfferParams, OfferResult, PIECE_BYTES, PayloadBuilder,
-    PieceParams, decode_part, method,
+    Empty, Fault, FaultCode, MemberRow, ModelName, ModelVersion, OfferParams, OfferResult, PIECE_BYTES,
+    PayloadBuilder, PieceParams, decode_part, method,
 };
 use serde::Serialize;
 use tokio::time::timeout;
@@ -71,6 +71,26 @@ pub fn push_targets(rows: &[MemberRow]) -> Vec<&MemberRow> {
 }
 
 impl Push {
+    /// Those of [`push_targets`] that can take this version. A member of an earlier release would store a pipeline or a
+    /// WebAssembly model, and neither load it nor pass it on.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn targets<'a>(&self, rows: &'a [MemberRow]) -> Result<Vec<&'a MemberRow>, PushError> {
+        let has_graph = self.manifest.document().has_graph();
+        let is_upgraded = |row: &MemberRow| {
+            row.member.as_ref().and_then(|member| member.shared.as_ref()?.desired).is_some()
+        };
+        let mut targets = push_targets(rows);
+        targets.retain(|row| has_graph || is_upgraded(row));
+        if targets.is_empty() {
+            let text =
+                "no running member with model distribution (node.share) has a release that can load it";
+            return Err(PushError::Refused(Fault::new(FaultCode::ModelUnavailable, text)));
+        }
+        Ok(targets)
+    }
+
     /// Sends to a member what the cluster lacks of it. `sent` is told of bytes that have arrived.
     ///
     /// # Errors

@@ -11,12 +11,13 @@ use lineside_distribution::{Author, Commands, Inventory, ListedMember, Manifest,
 use lineside_node::{Capabilities, is_by_order};
 use lineside_wire::{
     Fault, FaultCode, ModelCopy, ModelInfo, ModelManifest, ModelName, ModelState, ModelVersion, OfferParams,
-    OfferResult, RemoveResult, RollbackResult, RolloutState, VersionState,
+    OfferResult, RemoveResult, RollbackResult, RolloutState, UsedModel, VersionState,
 };
 
 use super::{
     Catalog, PieceServer,
     catalog::now_ms,
+    pipelines::check_push,
     server::{Answer, Fetching, Offered, Request},
 };
 
@@ -69,6 +70,10 @@ struct Existing<'a> {
     listed: Vec<&'a ModelInfo>,
     /// The highest version that lies in a repository without serving.
     idle: Option<ModelVersion>,
+    /// All members, for the models of a pipeline's steps.
+    roster: &'a Roster,
+    /// The versions of all models on this member.
+    here: &'a [ModelCopy],
 }
 
 impl Catalog {
@@ -142,6 +147,8 @@ impl Catalog {
             there: copies.iter().chain(present).filter(|copy| copy.name == *name && !copy.partial).collect(),
             listed: roster.models().iter().filter(|model| model.name == *name).collect(),
             idle: inventory.idle(name).max(),
+            roster,
+            here: copies,
         }
     }
 
@@ -222,8 +229,8 @@ impl Catalog {
         };
         let missing = offered.missing();
         if missing.is_empty() {
-            // The first version of a model has nothing to inherit or lose, and its load says what is wrong with it.
-            if params.validate && newest.is_some_and(|_| !existing.there.is_empty() || before.is_some()) {
+            let is_update = newest.is_some() && (!existing.there.is_empty() || before.is_some());
+            if params.validate && self.needs_trial(&offered, is_update, existing, server)? {
                 return Ok(Offered::Unvalidated(offered, before));
             }
             server.offered().remove(&hash);
@@ -231,6 +238,32 @@ impl Catalog {
             self.stored.push(stored);
         }
         Ok(result(number, missing))
+    }
+
+    /// Whether a version whose files have all arrived is loaded on trial. One that no node could load is rejected.
+    fn needs_trial(
+        &self,
+        offered: &Fetching,
+        is_update: bool,
+        existing: &Existing<'_>,
+        server: &PieceServer,
+    ) -> Result<bool, Fault> {
+        let partial = &offered.partial;
+        let serves_here = |used: &UsedModel| {
+            existing.here.iter().any(|copy| copy.serves && used.matches(&copy.name, copy.version))
+        };
+        match check_push(partial, existing.roster, &self.records.desired) {
+            // Otherwise its load tells, on the machines that have its models.
+            Ok(Some(models)) => Ok(models.iter().all(serves_here)),
+            // The first version of a model has nothing to inherit or lose, and its load says what is wrong with it.
+            Ok(None) => Ok(is_update),
+            Err(why) => {
+                // Its number is free for the next push.
+                server.offered().remove(&partial.copy.manifest);
+                partial.abandon();
+                Err(refused(why))
+            }
+        }
     }
 
     /// Makes room for a version that is brought in.

@@ -304,12 +304,14 @@ impl PieceServer {
         };
         // Its number is free for the next push.
         self.offered().remove(&partial.copy.manifest);
+        let remedy = if partial.manifest.document().has_graph() {
+            "Push its whole folder, or a directory with a model.toml that fits it"
+        } else {
+            "Correct it"
+        };
         let partial = partial.clone();
         drop(super::on_thread(move || partial.abandon()).await);
-        let text = format!(
-            "{why}. Push its whole folder, or a directory with a model.toml that fits it, or push it all the same with \
-             --force (by HTTP: ?force=true)"
-        );
+        let text = format!("{why}. {remedy}, or push it all the same with --force (by HTTP: ?force=true)");
         Err(Fault::new(FaultCode::InvalidRequest, text))
     }
 

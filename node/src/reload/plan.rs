@@ -75,6 +75,8 @@ pub(crate) struct Situation<'a, S> {
     /// Which serve; `None` when the settings cannot be read.
     pub(crate) policy: Option<&'a Versions>,
     pub(crate) known: &'a BTreeMap<ModelVersion, KnownVersion<S>>,
+    /// The versions that steps of pipelines pin.
+    pub(crate) step_pins: &'a [ModelVersion],
     pub(crate) eager: LoadTrigger,
 }
 
@@ -102,6 +104,10 @@ impl<S: PartialEq> Situation<'_, S> {
             None => there().filter(is_loaded).chain(there().next_back()).collect(),
         };
         serve.retain(|version| !self.went_back(*version));
+        // Not above the policy's choice: the highest version answers all requests that name none.
+        let highest = serve.last().copied();
+        let pins = self.step_pins.iter().filter(|pin| Some(**pin) < highest && self.there.contains_key(*pin));
+        serve.extend(pins);
         serve.extend(there().filter(|version| self.is(*version, |known| known.pinned || known.kept)));
         serve
     }
@@ -226,7 +232,7 @@ mod tests {
 
         fn next(&self) -> Option<Step> {
             let Self { there, known, policy, eager, .. } = self;
-            Situation { there, policy: policy.as_ref(), known, eager: *eager }.next()
+            Situation { there, policy: policy.as_ref(), known, step_pins: &[], eager: *eager }.next()
         }
 
         /// Takes steps until there is none; gives how many.
@@ -417,7 +423,7 @@ mod tests {
                 prop_assert_eq!(floor.next(), None);
                 // As long as something was to serve on, something served after every step.
                 let Floor { there, known, policy, eager, .. } = &floor;
-                let chosen = Situation { there, policy: policy.as_ref(), known, eager: *eager }.chosen();
+                let chosen = Situation { there, policy: policy.as_ref(), known, step_pins: &[], eager: *eager }.chosen();
                 let serves = chosen.iter().any(|version| floor.known.get(version).is_some_and(|known| known.loaded.is_some()));
                 if !had.is_empty() && keeps && serves {
                     prop_assert!(floor.served.iter().all(|serves| *serves), "{:?}", floor.served);

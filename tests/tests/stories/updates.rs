@@ -17,18 +17,18 @@ use tokio::task::JoinSet;
 
 use crate::copying::{empty, serves};
 
-const ADD: &[u8] = include_bytes!("../../../models/repository/add/1/model.onnx");
+pub(crate) const ADD: &[u8] = include_bytes!("../../../models/repository/add/1/model.onnx");
 const DEFECTS: &[u8] = include_bytes!("../../../models/repository/surface-defects/1/model.onnx");
 const SCRATCH: &[u8] = include_bytes!("../../../models/samples/surface-defects/scratch-00.png");
 
 const PREDICT: &str = "/v2/models/surface-defects/predict";
 
 /// The same graph with another `doc_string`, and so with another hash.
-fn retrained(model: &[u8], mark: u8) -> Vec<u8> {
+pub(crate) fn retrained(model: &[u8], mark: u8) -> Vec<u8> {
     [model, &[0x32, 1, b'0' + mark]].concat()
 }
 
-fn put(path: &Path, bytes: &[u8]) -> String {
+pub(crate) fn put(path: &Path, bytes: &[u8]) -> String {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, bytes).unwrap();
     path.display().to_string()
@@ -43,7 +43,7 @@ async fn start(floor: &mut Floor, others: &[&str]) {
 }
 
 /// Starts members and waits until they know each other. `Floor::formed` would wait for an empty repository to serve nothing.
-async fn start_each(floor: &mut Floor, plans: impl IntoIterator<Item = Plan>) {
+pub(crate) async fn start_each(floor: &mut Floor, plans: impl IntoIterator<Item = Plan>) {
     let mut names = Vec::new();
     for plan in plans {
         names.push(plan.name().to_owned());
@@ -64,7 +64,7 @@ async fn all_serve(floor: &Floor, names: &[&str], model: &str, versions: &[u64])
 }
 
 /// Runs a command that must succeed, and returns all that it printed.
-async fn run(floor: &Floor, name: &str, arguments: &[&str]) -> String {
+pub(crate) async fn run(floor: &Floor, name: &str, arguments: &[&str]) -> String {
     let ended = floor.lineside(name, arguments).await;
     assert_eq!(ended.code, Some(0), "{arguments:?}: {ended:?}");
     ended.stdout + &ended.stderr

@@ -84,7 +84,12 @@ impl CheckArgs {
 fn is_one_folder(directory: &Path) -> bool {
     let has = |path: &str| directory.join(path).exists();
     let is_described = has("config.json") || has("preprocessor_config.json");
-    has("weights/onnx") || (is_described && (has("model.onnx") || has("onnx") || has_one_graph(directory)))
+    // Nobody calls a pipeline or a module `model`.
+    let is_named_model = has("model.wasm") || (has("model.toml") && !has("model.onnx") && !has("model"));
+    has("weights/onnx")
+        || has("config.pbtxt")
+        || is_named_model
+        || (is_described && (has("model.onnx") || has("onnx") || has_one_graph(directory)))
 }
 
 /// Whether a directory has exactly one `*.onnx` and no directory of other models.
@@ -125,7 +130,11 @@ fn one_file(file: &Path, opening: Option<&Opening>) -> Result<Examination, Exami
     let is_numbered = directory.file_name().is_some_and(|name| name.to_string_lossy().parse::<u64>().is_ok());
     let folder = folder_of_graph(Path::new("/"), &file);
     let is_of_version = is_numbered && (name == "model.onnx" || name.ends_with(".gguf"));
-    if is_of_version || (name == "model.onnx" && is_one_folder(folder)) {
+    if is_of_version
+        || name == "model.wasm"
+        || (name == "model.toml" && is_one_folder(folder))
+        || (name == "model.onnx" && is_one_folder(folder))
+    {
         return one_folder(folder, opening);
     }
     examine_one(directory, &file.file_stem().unwrap_or_default().to_string_lossy(), opening)

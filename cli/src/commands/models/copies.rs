@@ -1,6 +1,6 @@
 //! `lineside models copies`: which member has which version, and what was removed.
 
-use std::{cmp::Reverse, fmt::Write as _};
+use std::{cmp::Reverse, collections::BTreeSet, fmt::Write as _};
 
 use clap::Args;
 use lineside_client::Standing;
@@ -124,6 +124,17 @@ pub(super) fn placement(rows: &[MemberRow], name: &ModelName) -> String {
     let machines: Vec<_> = sharing.iter().map(|(row, shared)| Machine { node: row.node, shared }).collect();
     let placements = place(copy, &machines);
     let mut text = format!("\n{name} version {} in the cluster\n", copy.version);
+    let pipelines = machines.iter().flat_map(|machine| &machine.shared.pipelines);
+    let mut own =
+        pipelines.clone().filter(|pipeline| pipeline.name == *name && pipeline.version == copy.version);
+    if let Some(pipeline) = own.next() {
+        let models: Vec<_> = pipeline.models.iter().map(ToString::to_string).collect();
+        let _ = writeln!(text, "  its steps use: {}", models.join(", "));
+    }
+    let users = pipelines.filter(|pipeline| pipeline.models.iter().any(|used| used.name == *name));
+    for user in users.map(|pipeline| &pipeline.name).collect::<BTreeSet<_>>() {
+        let _ = writeln!(text, "  the pipeline {user} uses {name}");
+    }
     for (row, shared) in sharing {
         let Some(placement) = placements.get(&row.node) else { continue };
         let own = shared.copies.iter().find(|own| own.manifest == copy.manifest && own.name == *name);

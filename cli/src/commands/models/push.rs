@@ -14,7 +14,8 @@ use lineside_member::{Inheritance, Push, PushError};
 use lineside_mesh::Destination;
 use lineside_node::LocalVersion;
 use lineside_wire::{
-    FaultCode, MemberRow, ModelInfo, ModelName, ModelState, ModelVersion, OfferResult, method,
+    FaultCode, MemberRow, MemberState, ModelInfo, ModelName, ModelState, ModelVersion, OfferResult, method,
+    problem,
 };
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -36,7 +37,7 @@ const LISTED_WITHIN: Duration = Duration::from_secs(5);
 /// What is brought in.
 #[derive(Debug, Args)]
 pub(super) struct PushArgs {
-    /// The model: an ONNX file, or a directory with one, its settings, labels and weights
+    /// The model: an ONNX, GGUF or WebAssembly file, a pipeline's TOML file, or a directory with one, its settings, labels and weights
     pub(super) path: PathBuf,
     /// Its name [default: that of the file or directory]
     #[arg(long)]
@@ -115,7 +116,7 @@ impl PushArgs {
             let mut progress = Progress::start(output == Format::Json);
             let (member, result) = Box::pin(send(client, &rows, &push, &mut progress)).await?;
             progress.step(format_args!("{member} validates version {}", result.version));
-            let newer = serves(client, &member, &push.name, result.version).await?;
+            let (server, newer) = serves(client, &member, &push.name, result.version).await?;
             drop(progress);
             let pushed = Pushed {
                 name: push.name,
@@ -126,15 +127,21 @@ impl PushArgs {
                 inherited: inheritance.as_ref().map(Inheritance::names).unwrap_or_default(),
                 source,
             };
-            pushed.print(output, inheritance.map(|inheritance| inheritance.from), newer)
+            pushed.print(output, &server, inheritance.map(|inheritance| inheritance.from), newer)
         })
     }
 }
 
 impl Pushed {
-    /// `from` is the version that it inherits from, `newer` one that serves in its place.
-    fn print(&self, format: Format, from: Option<ModelVersion>, newer: Option<ModelVersion>) -> Outcome {
-        let Self { name, version, member, inherited, .. } = self;
+    /// It serves on `member`. `from` is the version that it inherits from, `newer` one that serves in its place.
+    fn print(
+        &self,
+        format: Format,
+        member: &str,
+        from: Option<ModelVersion>,
+        newer: Option<ModelVersion>,
+    ) -> Outcome {
+        let Self { name, version, inherited, .. } = self;
         if format == Format::Json {
             output::json(self)?;
         }
@@ -195,7 +202,12 @@ async fn send(
     push: &Push,
     progress: &mut Progress,
 ) -> Result<(String, OfferResult), Failure> {
-    let mut targets = sharing(rows)?.into_iter().peekable();
+    let what = format!("this version of {} is not in the cluster", push.name);
+    sharing(rows)?;
+    let targets = push
+        .targets(rows)
+        .map_err(|error| Failure::new(Exit::Failure, what.clone(), error, "upgrade one"))?;
+    let mut targets = targets.into_iter().peekable();
     let bytes = push.manifest.bytes();
     let error = loop {
         let row = targets.next().expect("there is one, and the last one's response counts");
@@ -223,22 +235,40 @@ async fn send(
         PushError::Lost(_) => "push it again: what has arrived is not sent twice",
         PushError::File(_) => "push it again when the file no longer changes",
     };
-    Err(Failure::new(
-        Exit::Failure,
-        format!("this version of {} is not in the cluster", push.name),
-        error,
-        remedy,
-    ))
+    Err(Failure::new(Exit::Failure, what, error, remedy))
 }
 
-/// Waits until a member serves the version, or the one that took it says why it does not. Gives the newer version that serves
-/// in its place, where there is one.
+/// A pipeline as another member lists it: the one that took it does not load it without the models of its steps.
+fn elsewhere(rows: &[MemberRow], name: &ModelName, version: ModelVersion) -> Option<ModelInfo> {
+    let members = rows.iter().filter_map(|row| row.member.as_ref());
+    let holders = members.filter(|member| has_pipeline(member, name, version));
+    holders
+        .flat_map(|member| &member.models)
+        .find(|model| model.name == *name && model.version == version)
+        .cloned()
+}
+
+/// Why no machine can run a pipeline, by the member that took it.
+fn unplaced(row: &MemberRow, name: &ModelName, version: ModelVersion) -> Option<String> {
+    let member = row.member.as_ref().filter(|member| has_pipeline(member, name, version))?;
+    let subject = format!("the pipeline {name} version {version} ");
+    let mut problems = member.diagnostics.iter().filter(|one| one.about == problem::COPIES);
+    problems.find(|one| one.message.contains(&subject)).map(|one| one.message.clone())
+}
+
+fn has_pipeline(member: &MemberState, name: &ModelName, version: ModelVersion) -> bool {
+    let mut pipelines = member.shared.iter().flat_map(|shared| &shared.pipelines);
+    pipelines.any(|pipeline| pipeline.name == *name && pipeline.version == version)
+}
+
+/// Waits until a member serves the version, or the one that took it says why it does not. Gives that member, and the newer
+/// version that serves in its place, where there is one.
 async fn serves(
     client: &Client,
     member: &str,
     name: &ModelName,
     version: ModelVersion,
-) -> Result<Option<ModelVersion>, Failure> {
+) -> Result<(String, Option<ModelVersion>), Failure> {
     let begun = Instant::now();
     loop {
         let list = client.members().await.map_err(|error| not_answered(&error))?;
@@ -250,11 +280,13 @@ async fn serves(
                 row.member.as_ref()?.models.iter().filter(|model| model.name == *name && serves(model));
             models.map(|model| model.version).filter(|newer| version < *newer).max()
         };
-        if list.members.iter().filter_map(of).any(|model| serves(&model)) {
-            return Ok(None);
+        let serving = list.members.iter().filter(|row| of(row).is_some_and(|model| serves(&model)));
+        if let Some(server) = serving.map(|row| label(&list.members, row)).max_by_key(|label| label == member)
+        {
+            return Ok((server, None));
         }
         let taker = list.members.iter().find(|row| label(&list.members, row) == member);
-        let model = taker.and_then(of);
+        let model = taker.and_then(of).or_else(|| elsewhere(&list.members, name, version));
         let failed = |why: String| {
             Failure::new(
                 Exit::Failure,
@@ -266,8 +298,13 @@ async fn serves(
                 ),
             )
         };
+        if let Some(problem) = taker.and_then(|row| unplaced(row, name, version)) {
+            return Err(failed(problem));
+        }
         match model {
-            Some(ModelInfo { engine: Some(engine), .. }) if engine.on_demand => return Ok(None),
+            Some(ModelInfo { engine: Some(engine), .. }) if engine.on_demand => {
+                return Ok((member.to_owned(), None));
+            }
             Some(ModelInfo { state: ModelState::Unavailable, reason, .. }) => {
                 return Err(failed(reason.unwrap_or_default()));
             }
@@ -275,7 +312,7 @@ async fn serves(
             None if LISTED_WITHIN <= begun.elapsed()
                 && let Some(newer) = taker.and_then(newer) =>
             {
-                return Ok(Some(newer));
+                return Ok((member.to_owned(), Some(newer)));
             }
             Some(_) | None if begun.elapsed() < LOAD_TIMEOUT => sleep(POLL_INTERVAL).await,
             Some(_) | None => {

@@ -24,7 +24,7 @@ use crate::{
 /// What is signed.
 #[derive(Debug, Args)]
 pub(super) struct SignArgs {
-    /// The model: an ONNX file, or a directory with one, its settings, labels and weights
+    /// The model: an ONNX, GGUF or WebAssembly file, a pipeline's TOML file, or a directory with one, its settings, labels and weights
     path: PathBuf,
     /// Its name in the cluster [default: that of the file or directory]
     #[arg(long)]
@@ -72,11 +72,17 @@ impl SignArgs {
         let name = name.or_else(|| local.name.clone()).ok_or_else(|| {
             fail("this file's name is not a valid model name".to_owned(), "name it with --name NAME")
         })?;
-        let mut models = local.files.iter().filter(|(path, _)| {
-            path.starts_with("version/") && (path.ends_with(".onnx") || path.ends_with(".gguf"))
-        });
-        let model = local.files.get("version/model.onnx").or_else(|| models.next().map(|(_, file)| file));
-        let model = model.ok_or_else(|| fail("there is no ONNX or GGUF file".to_owned(), ""))?;
+        let with_ending = |ending: &str| {
+            let mut files = local.files.iter();
+            files
+                .find(|(path, _)| path.starts_with("version/") && path.ends_with(ending))
+                .map(|(_, file)| file)
+        };
+        // Settings are the model only in a pipeline, which has none of the others.
+        let model = local.files.get("version/model.onnx");
+        let model =
+            model.or_else(|| [".onnx", ".gguf", ".wasm", "/model.toml"].into_iter().find_map(with_ending));
+        let model = model.ok_or_else(|| fail("there is no model's file".to_owned(), ""))?;
         let directory = temporary_directory()?;
         let connect = ConnectArgs::local(authority.settings.clone());
         let opened = authority.open(&what)?;

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use clap::Args;
 use lineside_client::{Client, Standing};
+use lineside_distribution::pipelines_using;
 use lineside_member::push_targets;
 use lineside_mesh::Destination;
 use lineside_wire::{
@@ -101,6 +102,7 @@ impl RemoveArgs {
                 )),
             }
             let serving: BTreeSet<_> = serving(&rows, &model).map(|(_, version)| version).collect();
+            warn_of_pipelines(&rows, &model, &removed, serving.last().copied());
             let hint = if all || version.is_some() {
                 String::new()
             } else {
@@ -113,6 +115,24 @@ impl RemoveArgs {
             }
             Ok(Exit::Ok)
         })
+    }
+}
+
+/// Names the pipelines that used versions which are `out` of service now. `serving` is the version that is left.
+fn warn_of_pipelines(
+    rows: &[MemberRow],
+    model: &ModelName,
+    out: &BTreeSet<ModelVersion>,
+    serving: Option<ModelVersion>,
+) {
+    let shared = rows.iter().filter_map(|row| row.member.as_ref()?.shared.as_deref());
+    for (pipeline, pinned) in pipelines_using(shared, model, out) {
+        let effect = match (pinned, serving) {
+            (Some(version), _) => format!("pins {model} version {version}, and cannot run without it"),
+            (None, Some(version)) => format!("uses {model}, and now runs its version {version}"),
+            (None, None) => format!("uses {model}, and cannot run without it"),
+        };
+        output::note(format_args!("warning: the pipeline {pipeline} {effect}"));
     }
 }
 
@@ -174,6 +194,7 @@ impl RollbackArgs {
                     ),
                 ));
             }
+            warn_of_pipelines(&rows, &model, &out, Some(target));
             match format.output {
                 Format::Json => output::json(&result)?,
                 Format::Table => {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use lineside_gateway_core::{
+    auth::Permission,
     body::{self, BodyLimits},
     cluster::PushOptions,
     codec,
@@ -53,6 +54,10 @@ pub async fn repository_push(
         upload.write(piece).await?;
     }
     ctx.state.body_read = true;
+    // Whoever may call a pipeline runs its models. Before the push, which would tell whether they exist.
+    for model in upload.step_models().await? {
+        ctx.shared().may(ctx.caller, Permission::Push, Some(model.as_str()))?;
+    }
     Ok(HttpResponse::json(StatusCode::CREATED, &upload.finish(options).await?))
 }
 

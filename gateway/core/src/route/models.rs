@@ -103,7 +103,8 @@ pub(super) const OPERATIONS: &[Operation] = &[
     )
     .says(
         "Push a model",
-        "The body is an ONNX file, or a GGUF file of llama.cpp. It becomes the next version of the model, or \
+        "The body is an ONNX file, a GGUF file of llama.cpp, a WebAssembly module, or the `model.toml` of a \
+         pipeline, which needs the right to every step's model. It becomes the next version of the model, or \
          the version in the path, and is distributed to the nodes that should have a replica. Needs an API \
          key with the method `repository.push`, which `models.*` does not include. It inherits the settings, \
          labels and tokenizer of the serving version, unless the query has `inherit=false`. A version that \

@@ -1,0 +1,188 @@
+use std::collections::BTreeMap;
+
+use lineside_wire::testing::node_id;
+
+use super::*;
+use crate::{DesiredState, KnownModels, ListedMember, Own, Plan, manifest::hash_of, plan, plan::tests::copy};
+
+/// Machines that follow their plans, and load all that they can.
+struct Cluster(BTreeMap<&'static str, SharedModels>, Vec<SharedPipeline>);
+
+impl Cluster {
+    /// Each machine has one label.
+    fn of(machines: &[(&'static str, &str)]) -> Self {
+        let machine = |(name, line): &(&'static str, &str)| {
+            let labels = BTreeMap::from([("line".to_owned(), (*line).to_owned())]);
+            (*name, SharedModels { labels, desired: Some(hash_of(b"")), ..SharedModels::default() })
+        };
+        Self(machines.iter().map(machine).collect(), Vec::new())
+    }
+
+    fn push(&mut self, to: &str, name: &str, version: u64, copies: u16, place: &str) -> &mut ModelCopy {
+        let content = format!("{name}{version}");
+        let pushed = ModelCopy { copies, place: place.to_owned(), ..copy(name, version, &content, to, 1) };
+        let held = &mut self.0.get_mut(to).unwrap().copies;
+        held.push(pushed);
+        held.last_mut().unwrap()
+    }
+
+    fn push_pipeline(&mut self, to: &str, copies: u16, place: &str, models: &[(&str, Option<u64>)]) {
+        let pushed = self.push(to, "tray", 1, copies, place);
+        pushed.serves = false;
+        restrict_to_new_formats(pushed);
+        let used = |(name, version): &(&str, Option<u64>)| UsedModel {
+            name: name.parse().unwrap(),
+            version: version.map(ModelVersion),
+        };
+        let models = models.iter().map(used).collect();
+        self.1 = vec![SharedPipeline { name: "tray".parse().unwrap(), version: ModelVersion(1), models }];
+        self.0.get_mut(to).unwrap().pipelines.clone_from(&self.1);
+    }
+
+    fn plan(&self, name: &str) -> Plan {
+        let listed =
+            |(name, shared): (&&str, _)| ListedMember { node: node_id(name), is_present: true, shared };
+        let members: Vec<_> = self.0.iter().map(listed).collect();
+        let SharedModels { copies, labels, pipelines, idle, memory_bytes, .. } = &self.0[name];
+        let own = Own {
+            node: node_id(name),
+            copies,
+            pipelines,
+            idle,
+            known: &KnownModels::default(),
+            desired: &DesiredState::default(),
+            labels,
+            memory_bytes: *memory_bytes,
+            is_settled: true,
+            old_versions: 0,
+        };
+        plan(own, &members)
+    }
+
+    /// Pinned versions get no load of their own, as on a node that loads on demand.
+    fn settle(&mut self) {
+        for _ in 0..20 {
+            let before = self.0.clone();
+            for name in before.iter().filter(|(_, shared)| shared.desired.is_some()).map(|(name, _)| *name) {
+                let Plan { serve, discard, fetch, .. } = self.plan(name);
+                let own = self.0.get_mut(name).unwrap();
+                own.copies.retain(|copy| !discard.contains(copy));
+                for copy in &mut own.copies {
+                    let newest =
+                        serve.iter().filter(|other| other.name == copy.name).max_by_key(|it| it.version);
+                    copy.serves = newest == Some(&*copy);
+                }
+                own.copies
+                    .extend(fetch.into_iter().map(|wanted| ModelCopy { partial: false, ..wanted.copy }));
+                let has_pipeline = own.copies.iter().any(|copy| copy.name.as_str() == "tray");
+                own.pipelines = if has_pipeline { self.1.clone() } else { Vec::new() };
+            }
+            if self.0 == before {
+                return;
+            }
+        }
+        panic!("it does not come to rest: {:?}", self.0);
+    }
+
+    fn holders(&self, model: &str, version: u64) -> Vec<&str> {
+        let is_it = |copy: &ModelCopy| copy.name.as_str() == model && copy.version.0 == version;
+        self.0.iter().filter(|(_, shared)| shared.copies.iter().any(is_it)).map(|(name, _)| *name).collect()
+    }
+
+    fn machines(&self) -> Vec<Machine<'_>> {
+        self.0.iter().map(|(name, shared)| Machine { node: node_id(name), shared }).collect()
+    }
+}
+
+const MACHINES: [(&str, &str); 5] = [("a", "1"), ("b", "2"), ("c", "2"), ("d", "2"), ("e", "3")];
+const BOTH: [(&str, Option<u64>); 2] = [("finder", None), ("state", None)];
+
+#[test]
+fn models_follow_their_pipeline_to_a_machine_with_the_labels_of_all() {
+    let mut cluster = Cluster::of(&MACHINES);
+    cluster.push("a", "finder", 1, 1, "");
+    cluster.push("a", "state", 1, 1, "line=2");
+    cluster.settle();
+    cluster.push_pipeline("a", 1, "", &BOTH);
+    assert!(cluster.plan("a").serve.iter().all(|copy| copy.name.as_str() != "tray"), "it cannot load there");
+    for _ in 0..2 {
+        cluster.settle();
+        let [home] = cluster.holders("tray", 1)[..] else { panic!("{:?}", cluster.0) };
+        assert_eq!(cluster.0[home].labels["line"], "2");
+        for model in ["finder", "state"] {
+            let holders = cluster.holders(model, 1);
+            assert!(holders.contains(&home) && holders.len() <= 2, "{model}: {holders:?}");
+        }
+        // Its place goes to another machine when it changes its line.
+        let home = home.to_owned();
+        cluster.0.get_mut(&*home).unwrap().labels.clear();
+    }
+}
+
+#[test]
+fn pinned_version_is_fetched_and_kept_after_newer_ones() {
+    let mut cluster = Cluster::of(&MACHINES[..3]);
+    for version in 1..=4 {
+        cluster.push("a", "state", version, 0, "");
+    }
+    cluster.settle();
+    assert_eq!(cluster.holders("state", 1), ["a"]);
+    cluster.push_pipeline("a", 0, "", &[("state", Some(1))]);
+    cluster.settle();
+    assert_eq!(cluster.holders("state", 1), ["a", "b", "c"]);
+    assert!(cluster.plan("c").serve.iter().any(|copy| copy.name.as_str() == "state" && copy.version.0 == 1));
+    assert_eq!(cluster.holders("state", 2), ["a"]);
+}
+
+#[test]
+fn conflicting_labels_are_a_problem_that_names_them() {
+    let mut cluster = Cluster::of(&MACHINES);
+    cluster.push("a", "finder", 1, 0, "line=1");
+    cluster.push("b", "state", 1, 0, "line=2");
+    cluster.push_pipeline("a", 0, "", &BOTH);
+    cluster.settle();
+    assert_eq!(cluster.holders("tray", 1), ["a"], "it is not lost");
+    let [Diagnostic { severity, message, .. }] = &cluster.plan("a").diagnostics[..] else { panic!() };
+    assert_eq!(*severity, Severity::Problem);
+    assert!(message.contains("(finder needs line=1; state needs line=2)"), "{message}");
+}
+
+#[test]
+fn machine_without_memory_for_all_steps_is_not_chosen() {
+    let mut cluster = Cluster::of(&MACHINES[..2]);
+    cluster.0.get_mut("b").unwrap().memory_bytes = 150;
+    for model in ["finder", "state"] {
+        cluster.push("a", model, 1, 0, "").memory_bytes = 100;
+    }
+    cluster.push_pipeline("a", 0, "", &BOTH);
+    cluster.settle();
+    assert_eq!(cluster.holders("tray", 1), ["a"]);
+}
+
+#[test]
+fn member_of_an_earlier_release_takes_no_place_and_is_named() {
+    let mut cluster = Cluster::of(&MACHINES);
+    for name in ["b", "c", "d"] {
+        cluster.0.get_mut(name).unwrap().desired = None;
+    }
+    cluster.push_pipeline("a", 2, "", &[]);
+    cluster.settle();
+    assert_eq!(cluster.holders("tray", 1), ["a", "e"]);
+    let machines = cluster.machines();
+    let warnings =
+        [0, 4].map(|own| release_warnings(machines[own], &machines, &|_| "old".to_owned())).concat();
+    assert!(
+        matches!(&warnings[..], [one] if one.message.starts_with("tray is not copied to old")),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn removal_concerns_the_pipelines_that_can_use_the_version() {
+    let mut cluster = Cluster::of(&MACHINES[..1]);
+    cluster.push_pipeline("a", 0, "", &[("finder", None), ("state", Some(1))]);
+    let users = |model: &str, version| {
+        pipelines_using(cluster.0.values(), &model.parse().unwrap(), &[ModelVersion(version)].into()).len()
+    };
+    assert_eq!([users("finder", 7), users("state", 1), users("state", 2), users("other", 1)], [1, 1, 0, 0]);
+}

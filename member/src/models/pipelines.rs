@@ -1,0 +1,130 @@
+//! The pipelines and WebAssembly models on this member: what the others are told of them, and what a push must fulfil.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lineside_client::Roster;
+use lineside_distribution::{DesiredState, PartialCopy, StoredCopy, announced, restrict_to_new_formats};
+use lineside_node::{PipelineNeeds, RepositoryVersion};
+use lineside_wire::{
+    ContentHash, ModelCopy, ModelManifest, ModelName, ModelVersion, SharedPipeline, UsedModel, VersionState,
+};
+
+/// What the pipelines here need. Known before they load, because they load only where their models are.
+#[derive(Default)]
+pub(super) struct LocalPipelines {
+    /// Of each replica, which never changes; `None` where it is no pipeline.
+    stored: BTreeMap<ContentHash, Option<PipelineNeeds>>,
+}
+
+impl LocalPipelines {
+    /// Reads the replicas that are new.
+    pub(super) fn follow(&mut self, stored: &[StoredCopy]) {
+        let mut before = std::mem::take(&mut self.stored);
+        for StoredCopy { copy, repository, manifest } in stored {
+            let read = || {
+                let versions = lineside_node::repository_versions(repository).ok()?;
+                versions.iter().find(|found| found.version == copy.version)?.pipeline()
+            };
+            let read = || is_pipeline(manifest.document()).then(read).flatten();
+            self.stored
+                .entry(copy.manifest)
+                .or_insert_with(|| before.remove(&copy.manifest).unwrap_or_else(read));
+        }
+    }
+
+    /// Completes what the others are told of a version with these files.
+    pub(super) fn describe(&self, copy: &mut ModelCopy, files: &ModelManifest) {
+        if let Some(Some(needs)) = self.stored.get(&copy.manifest).filter(|_| !copy.serves) {
+            copy.copies = needs.copies;
+            copy.place.clone_from(&needs.place);
+        }
+        if !files.has_graph() {
+            restrict_to_new_formats(copy);
+        }
+    }
+
+    /// The pipelines that serve here, and those that are the newest version here and so are about to. Reads the disk.
+    pub(super) fn announced(
+        &self,
+        copies: &[ModelCopy],
+        repository: &[RepositoryVersion],
+        is_withheld: impl Fn(&ModelName, ModelVersion) -> bool,
+        desired: &DesiredState,
+    ) -> Vec<SharedPipeline> {
+        let is_active = |copy: &&ModelCopy| desired.state(&copy.name, copy.version) == VersionState::Active;
+        let replicas = || copies.iter().filter(|copy| !copy.by_hand).filter(is_active);
+        let files = || repository.iter().filter(|file| !is_withheld(&file.name, file.version));
+        let here = replicas().map(|copy| (&copy.name, copy.version));
+        let here: BTreeSet<_> = here.chain(files().map(|file| (&file.name, file.version))).collect();
+        // Ascending, so the last of each name stays.
+        let newest: BTreeMap<_, _> = here.into_iter().collect();
+        let serving = copies.iter().filter(|copy| copy.serves).map(|copy| (&copy.name, copy.version));
+        let live: BTreeSet<_> = serving.chain(newest).collect();
+        let replicas =
+            replicas().filter(|copy| live.contains(&(&copy.name, copy.version))).filter_map(|copy| {
+                Some(shared(&copy.name, copy.version, self.stored.get(&copy.manifest)?.as_ref()?))
+            });
+        let files = files().filter(|file| live.contains(&(&file.name, file.version)));
+        let files = files.filter_map(|file| Some(shared(&file.name, file.version, &file.pipeline()?)));
+        announced(replicas.chain(files).collect())
+    }
+}
+
+fn is_pipeline(files: &ModelManifest) -> bool {
+    !files.has_graph() && !files.has_module()
+}
+
+fn shared(name: &ModelName, version: ModelVersion, needs: &PipelineNeeds) -> SharedPipeline {
+    let models =
+        needs.models.iter().map(|(name, version)| UsedModel { name: name.clone(), version: *version });
+    SharedPipeline { name: name.clone(), version, models: models.collect() }
+}
+
+/// HTTP carries one file, so the first version of a module cannot come that way.
+fn remedy(name: &ModelName, files: &ModelManifest) -> String {
+    if files.has_module() && files.files.len() == 1 {
+        format!(
+            ". Put its settings into {name}.toml beside {name}.wasm, and push that with `lineside models push`"
+        )
+    } else {
+        String::new()
+    }
+}
+
+/// Checks a pushed version whose files have all arrived. Returns the models of its steps, if it is a pipeline.
+///
+/// # Errors
+/// No node could load it, or the cluster lacks the model of a step.
+pub(super) fn check_push(
+    partial: &PartialCopy,
+    roster: &Roster,
+    desired: &DesiredState,
+) -> Result<Option<Vec<UsedModel>>, String> {
+    let ModelCopy { name, version, .. } = &partial.copy;
+    let needs =
+        lineside_node::check_version(partial.repository(), name.clone(), *version).map_err(|reason| {
+            format!("it does not load: {reason}{}", remedy(name, partial.manifest.document()))
+        })?;
+    let Some(needs) = needs else { return Ok(None) };
+    let models = shared(name, *version, &needs).models;
+    let members = || roster.rows().iter().filter_map(|row| row.member.as_ref());
+    let sharing = || members().filter_map(|member| member.shared.as_deref());
+    let listed = members().flat_map(|member| &member.models).map(|model| (&model.name, model.version));
+    let held = sharing().flat_map(|shared| &shared.copies).map(|copy| (&copy.name, copy.version));
+    let idle = sharing().flat_map(|shared| &shared.idle);
+    let idle = idle.flat_map(|(name, versions)| versions.iter().map(move |version| (name, *version)));
+    // A push of a moment ago is in the desired state before the member list has it.
+    let pushed = desired.models().flat_map(|model| {
+        let entries = model.versions.iter().filter(|entry| entry.manifest.is_some());
+        entries.map(|entry| (&model.name, entry.version))
+    });
+    let there = listed.chain(held).chain(idle).chain(pushed);
+    let there: BTreeSet<_> =
+        there.filter(|(name, version)| desired.state(name, *version) == VersionState::Active).collect();
+    let is_missing = |used: &&UsedModel| !there.iter().any(|(name, version)| used.matches(name, *version));
+    let missing: Vec<_> = models.iter().filter(is_missing).map(ToString::to_string).collect();
+    if missing.is_empty() {
+        return Ok(Some(models));
+    }
+    Err(format!("its steps use {}, which the cluster does not have: push that first", missing.join(" and ")))
+}
