@@ -235,6 +235,14 @@ pub(crate) fn unwanted(
     (!wanted).then(|| in_vain(name, waiting, now))
 }
 
+/// Whether a call failed only because nobody waited for it any more.
+pub(crate) const fn is_abandoned(fault: &Fault) -> bool {
+    matches!(
+        fault.code,
+        FaultCode::Cancelled | FaultCode::DeadlineExceeded | FaultCode::DeadlineExceededRunning
+    )
+}
+
 fn in_vain(name: &ModelName, waiting: &WaitingRequest<QueuedRequest>, now: Instant) -> Fault {
     let job = &waiting.job;
     if job.reply.cancelled().is_set() {

@@ -44,7 +44,7 @@ pub(crate) struct SavedTime {
 }
 
 impl SavedTime {
-    fn add(&mut self, estimate: Duration, at_most: Duration) {
+    pub(crate) fn add(&mut self, estimate: Duration, at_most: Duration) {
         self.estimate += estimate;
         self.at_most += at_most;
     }

@@ -3,6 +3,8 @@
 //! Settings and files are looked at in any case; with an [`Opening`] each version is opened as a node would open it, and
 //! measured. Nothing is served, and nothing is written.
 
+mod steps;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -13,7 +15,7 @@ use std::{
 
 use lineside_node_repository as repository;
 use lineside_node_repository::{
-    Files, RefusedEntry, Signature, VersionId,
+    Files, ModelFormat, RefusedEntry, Scan, Signature, VersionId,
     gguf::GgufFacts,
     language_model::folder_of,
     policy, scan,
@@ -27,7 +29,8 @@ use lineside_node_tasks::{Tasks, check_sections, effective_settings, schema};
 use lineside_wire::{EngineInfo, ModelName, ModelVersion, TaskInfo, TensorSpec};
 use serde::Serialize;
 
-use crate::opening::{ModelOpener, ScannedVersion};
+use self::steps::OpenedSteps;
+use crate::opening::{ModelOpener, ScannedVersion, compile_wasm};
 
 /// How models are opened, to see whether they run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -224,7 +227,7 @@ fn look(
     let examined = wanted.map(|(name, found)| {
         let files = |version: &ModelVersion| scan.files(&VersionId { name: name.clone(), version: *version });
         let versions = found.versions.keys().map(|version| (*version, files(version))).collect();
-        model(models, opener, name.clone(), &versions)
+        model(models, Examiner { scan: &scan, opener, name }, &versions)
     });
     let models = examined.collect();
     let is_of = |path: &Path, only: &str| {
@@ -238,14 +241,24 @@ fn look(
     Ok(Examination { models, refused })
 }
 
+/// One model of a repository, and what opens it.
+#[derive(Clone, Copy)]
+struct Examiner<'a> {
+    scan: &'a Scan,
+    opener: Option<&'a ModelOpener>,
+    name: &'a ModelName,
+}
+
 fn model(
     root: &Path,
-    opener: Option<&ModelOpener>,
-    name: ModelName,
+    examiner: Examiner<'_>,
     versions: &BTreeMap<ModelVersion, Result<Files, String>>,
 ) -> ExaminedModel {
-    // They are the same for all versions.
-    let place = versions.values().find_map(|files| files.as_ref().ok()).map(|files| &files.settings);
+    let name = examiner.name.clone();
+    // They are the same for all versions, but each version of a pipeline is a file of its own.
+    let pipeline =
+        versions.values().flatten().next_back().filter(|files| files.format() == ModelFormat::Pipeline);
+    let place = pipeline.or_else(|| versions.values().flatten().next()).map(|files| &files.settings);
     let read = place.map_or_else(|| Ok(Default::default()), |place| read(root, place));
     let (mut source, settings) = match read {
         Ok(read) => read,
@@ -267,9 +280,14 @@ fn model(
     ExaminedModel {
         name,
         source: source.path().map(str::to_owned),
-        settings: effective_settings(&settings),
+        // Most keys with a default do not apply to these, and their own are not among them.
+        settings: if settings.steps.is_some() || settings.wasm.is_some() {
+            source.text().to_owned()
+        } else {
+            effective_settings(&settings)
+        },
         warnings: source.warnings().to_vec(),
-        versions: judged(opener, &settings, versions),
+        versions: judged(examiner, &settings, versions),
     }
 }
 
@@ -281,7 +299,7 @@ fn read(root: &Path, place: &Path) -> Result<(Source, Settings), String> {
 
 /// From the highest down: where one cannot serve, the next one may have to stand in.
 fn judged(
-    opener: Option<&ModelOpener>,
+    examiner: Examiner<'_>,
     settings: &Settings,
     versions: &BTreeMap<ModelVersion, Result<Files, String>>,
 ) -> Vec<ExaminedVersion> {
@@ -290,7 +308,7 @@ fn judged(
     for (number, files) in versions.iter().rev() {
         let is_chosen = policy::chosen(&there, &settings.versions).contains(number);
         let mut version = match files {
-            Ok(files) => one(opener, settings, *number, files, is_chosen),
+            Ok(files) => one(examiner, settings, *number, files, is_chosen),
             Err(reason) => unavailable(*number, reason.clone()),
         };
         match version.outlook {
@@ -321,7 +339,7 @@ fn unavailable(version: ModelVersion, reason: String) -> ExaminedVersion {
 }
 
 fn one(
-    opener: Option<&ModelOpener>,
+    Examiner { scan: repository, opener, name }: Examiner<'_>,
     settings: &Settings,
     number: ModelVersion,
     files: &Files,
@@ -338,6 +356,10 @@ fn one(
     if let Err(reason) = files.check_weights(&scanned.external) {
         return unavailable(number, reason);
     }
+    let declared = match is_chosen.then(|| check_graphless(repository, files)).transpose() {
+        Ok(declared) => declared.unwrap_or_default(),
+        Err(reason) => return unavailable(number, reason),
+    };
     let tasks = (is_chosen && opener.is_none())
         .then(|| declared_tasks(files, &scanned))
         .flatten()
@@ -356,29 +378,43 @@ fn one(
         reason: None,
         file: Some(facts),
         engine: None,
-        inputs: Vec::new(),
-        outputs: Vec::new(),
+        inputs: declared.inputs,
+        outputs: declared.outputs,
         tasks: tasks.info(),
         task_rejection: tasks.rejection().to_owned(),
     };
     let Some(opener) = opener.filter(|_| is_chosen) else { return version };
-    match opener.open("", files) {
-        Ok(ready) => {
-            version.inputs = ready.signature.inputs;
-            version.outputs = ready.signature.outputs;
-            version.tasks.clone_from(&ready.info.tasks);
-            version.task_rejection.clone_from(&ready.info.task_rejection);
-            version.engine = Some(ready.info);
+    let opened = OpenedSteps::new(repository, opener).and_then(|steps| {
+        // The rest is dropped before `steps`, which waits for the models that a pipeline holds.
+        opener.open(name.as_str(), files, &steps).map(|ready| (ready.signature, ready.info))
+    });
+    match opened {
+        Ok((signature, info)) => {
+            version.inputs = signature.inputs;
+            version.outputs = signature.outputs;
+            version.tasks.clone_from(&info.tasks);
+            version.task_rejection.clone_from(&info.task_rejection);
+            version.engine = Some(info);
         }
         Err(reason) => (version.outlook, version.reason) = (Outlook::Unavailable, Some(reason)),
     }
     version
 }
 
+/// Checks a pipeline or a WebAssembly module as far as that needs no ONNX Runtime. Returns a module's signature.
+fn check_graphless(repository: &Scan, files: &Files) -> Result<Signature, String> {
+    let source = || read(&files.repository, &files.settings).map(|(source, _)| source);
+    match files.format() {
+        ModelFormat::Onnx => Ok(Signature::default()),
+        ModelFormat::Wasm => compile_wasm(files, &source()?).map(|module| module.signature),
+        ModelFormat::Pipeline => steps::check(repository, &source()?).map(|()| Signature::default()),
+    }
+}
+
 /// The tasks that follow from the tensors which the graph declares. ONNX Runtime may infer more of them, so settings that do
 /// not fit these are no finding.
 fn declared_tasks(files: &Files, graph: &scan::ScannedModel) -> Option<Tasks> {
-    if graph.gguf.is_some() || folder_of(&files.model).is_some() {
+    if files.format() != ModelFormat::Onnx || graph.gguf.is_some() || folder_of(&files.model).is_some() {
         return None;
     }
     let (source, settings) = read(&files.repository, &files.settings).ok()?;

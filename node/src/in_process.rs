@@ -21,6 +21,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     cancellation::Canceller,
+    pipeline::StepReply,
     rollout::RolloutReply,
     service::{ModelCall, NodeService},
 };
@@ -52,6 +53,8 @@ pub(crate) enum Reply {
     Here(oneshot::Sender<Result<Inferred, Failed>>, Cancelled),
     /// To one of them, by way of a new version's rollout.
     Rollout(Box<RolloutReply>),
+    /// To the pipeline whose step it is.
+    Step(Box<StepReply>),
 }
 
 impl From<Responder> for Reply {
@@ -67,6 +70,7 @@ impl Reply {
             Self::Peer(responder) => responder.cancelled(),
             Self::Here(_, cancelled) => cancelled.clone(),
             Self::Rollout(reply) => reply.cancelled(),
+            Self::Step(reply) => reply.cancelled.clone(),
         }
     }
 
@@ -83,6 +87,7 @@ impl Reply {
                 drop(caller.send(outcome));
             }
             Self::Rollout(reply) => reply.answer(result, report, payload),
+            Self::Step(reply) => reply.answer(result, &report, payload),
         }
     }
 
@@ -92,6 +97,7 @@ impl Reply {
             Self::Peer(responder) => responder.fail(fault, report),
             Self::Here(caller, _) => drop(caller.send(Err((fault.clone(), report.cloned())))),
             Self::Rollout(reply) => reply.fail(fault, report),
+            Self::Step(reply) => reply.fail(fault),
         }
     }
 }

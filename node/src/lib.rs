@@ -12,7 +12,7 @@
 //! Everything up to the place in the queue happens on the network's thread and takes microseconds; the run and its
 //! answer belong to the worker. Each version of a model has a fixed number of sessions, each session its own thread,
 //! which yields to the network's threads, so that a node that computes on every core still answers. A long request
-//! borrows the cores that are idle (`elastic`).
+//! borrows the cores that are idle (`elastic`). The workers of a `pipeline` have no session: they queue its steps.
 //!
 //! Limits: a node's waiting calls ([`NodeConfig::queue_max`]), 60 seconds for a call without a deadline, 1,024
 //! versions that serve, 2 GiB of a model file, 256 tensors and 64 MiB a call each way, 16 waiting orders to load or
@@ -21,11 +21,13 @@
 //! The crates of the node, each of which knows only those to its left:
 //!
 //! ```text
-//!   repository ◄── runtime ◄──┬── tasks ───────┬◄── node
-//!                             └── generation ──┘
+//!   repository ◄──┬── runtime ◄──┬── tasks ───────┬◄── node
+//!                 │              ├── generation ──┤
+//!                 │              └── wasm ────────┤
+//!                 └── pipeline ───────────────────┘
 //! ```
 //!
-//! **Invariants:** only `reload.rs` names `notify`. No other crate of the workspace names the four below this one. A call that
+//! **Invariants:** only `reload.rs` names `notify`. No other crate of the workspace names those below this one. A call that
 //! was accepted is answered, whatever the backend does: a panic in it costs the calls of one run and one session, which is
 //! opened anew. A model that does not load is listed with its reason and changes nothing for the others. No lock is on the
 //! path of a call, but for its session's, the look-up of a long run's time, a look-up among the sequences of a model with a state, in `pending_loads` for a model that is not
@@ -78,6 +80,7 @@ mod model;
 mod node;
 mod opening;
 mod pending_loads;
+mod pipeline;
 mod queue;
 mod reload;
 mod rollout;
@@ -102,8 +105,9 @@ pub use in_process::{Failed, InProcessCall, Inferred};
 pub use isolation::{IsolationConfig, isolated};
 pub use lineside_node_generation::SchemaValidator;
 pub use lineside_node_repository::{
-    ClusterModels, LocalVersion, REMOVED, RefusedEntry, Replica, RepositoryVersion, VersionFiles,
-    WithheldVersion, folder_of_graph, gguf::GgufFacts, load_check::LoadCheck, received_path,
+    ClusterModels, LocalVersion, PipelineNeeds, REMOVED, RefusedEntry, Replica, RepositoryVersion,
+    VersionFiles, WithheldVersion, folder_of_graph, gguf::GgufFacts, load_check::LoadCheck, received_path,
+    received_steps,
 };
 pub use lineside_node_runtime::{library as runtime, threads::yield_to_the_network};
 pub use lineside_node_tasks::sample_settings;
@@ -120,6 +124,18 @@ pub use statistics::ModelUsage;
 /// There is no model; the text says what is wrong.
 pub fn local_version(path: &Path) -> Result<LocalVersion, String> {
     LocalVersion::find(path, schema())
+}
+
+/// Checks the files of a pushed version: see [`RepositoryVersion::check`].
+///
+/// # Errors
+/// No node could load it; the text says why.
+pub fn check_version(
+    repository: &Path,
+    name: lineside_wire::ModelName,
+    version: lineside_wire::ModelVersion,
+) -> Result<Option<PipelineNeeds>, String> {
+    RepositoryVersion::check(repository, &lineside_node_repository::VersionId { name, version }, schema())
 }
 
 /// Lists the versions in a repository, by name and number.

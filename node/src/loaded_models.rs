@@ -48,6 +48,8 @@ pub(crate) struct LoadedModels {
     idle_versions: ArcSwap<IdleVersions>,
     /// The version that serves where none is named, while a newer one proves itself.
     preferred: ArcSwap<BTreeMap<ModelName, ModelVersion>>,
+    /// The versions that steps of pipelines pin.
+    pins: ArcSwap<BTreeMap<ModelName, Vec<ModelVersion>>>,
     version_files: ArcSwap<BTreeMap<ModelName, Vec<Arc<VersionFiles>>>>,
     /// `None` before the first scan.
     repository_versions: ArcSwapOption<Vec<RepositoryVersion>>,
@@ -64,6 +66,7 @@ impl LoadedModels {
             gone: ArcSwapOption::default(),
             idle_versions: ArcSwap::default(),
             preferred: ArcSwap::default(),
+            pins: ArcSwap::default(),
             version_files: ArcSwap::default(),
             repository_versions: ArcSwapOption::default(),
             changed: watch::Sender::new(0),
@@ -88,7 +91,21 @@ impl LoadedModels {
     /// The version that serves where none is named.
     fn usual<'a>(&self, name: &ModelName, versions: &'a BTreeMap<ModelVersion, Entry>) -> Option<&'a Entry> {
         let preferred = self.preferred.load().get(name).and_then(|version| versions.get(version));
-        preferred.filter(|entry| entry.model.is_some()).or_else(|| latest(versions))
+        preferred.filter(|entry| entry.model.is_some()).or_else(|| self.latest(versions))
+    }
+
+    /// Like [`latest`], but a version that a pipeline has loaded does not stand in for a higher one that loads on demand.
+    fn latest<'a>(&self, versions: &'a BTreeMap<ModelVersion, Entry>) -> Option<&'a Entry> {
+        let found = latest(versions)?;
+        let ModelInfo { name, version, .. } = &*found.info;
+        if versions.len() == 1 || !self.pins.load().get(name).is_some_and(|pins| pins.contains(version)) {
+            return Some(found);
+        }
+        versions.values().rfind(|entry| entry.model.is_some() || is_on_demand(&entry.info)).or(Some(found))
+    }
+
+    pub(crate) fn set_pins(&self, pins: BTreeMap<ModelName, Vec<ModelVersion>>) {
+        self.pins.store(Arc::new(pins));
     }
 
     /// Says which version serves where none is named; `None` is the latest.
@@ -222,7 +239,7 @@ impl LoadedModels {
         let Signature { inputs, outputs } = Signature::clone(&model.signature);
         let VersionId { name, version } = model.id.clone();
         let state = ModelState::Ready;
-        let tasks = model.tasks.list();
+        let tasks = model.pipeline.as_ref().map_or_else(|| model.tasks.list(), |pipeline| pipeline.tasks());
         let engine = Some(Box::new(model.info.clone()));
         let info = ModelInfo { name, version, state, reason: None, inputs, outputs, slots, tasks, engine };
         let id = model.id.clone();
@@ -313,7 +330,7 @@ impl LoadedModels {
         let versions = table.get(name)?;
         let entry = match version {
             Some(version) => versions.get(&version)?,
-            None => latest(versions)?,
+            None => self.latest(versions)?,
         };
         let info = &entry.info;
         (entry.model.is_none() && is_on_demand(info))

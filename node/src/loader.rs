@@ -7,6 +7,7 @@ mod listing;
 mod memory;
 mod open;
 mod orders;
+mod pipelines;
 mod rollout;
 mod validation;
 
@@ -19,7 +20,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use crossbeam_channel::{Receiver, after, at, never, select};
+use crossbeam_channel::{Receiver, Sender, after, at, bounded, never, select};
 use lineside_mesh::Responder;
 use lineside_node_repository as repository;
 use lineside_node_repository::{
@@ -37,6 +38,7 @@ use crate::{
     model::{Model, ThreadGuard},
     opening::ModelOpener,
     pending_loads::PendingLoads,
+    queue::Queue,
     reload::{Changes, KnownVersion, LoadTrigger, ModelControl, Situation, Step},
     rollout::Rollouts,
     statistics::now_ms,
@@ -77,6 +79,7 @@ pub(crate) struct Parts {
     pub(crate) loaded_models: Arc<LoadedModels>,
     pub(crate) watch: Arc<Canceller>,
     pub(crate) cores: Arc<Cores>,
+    pub(crate) queue: Arc<Queue>,
     pub(crate) queue_max: NonZeroUsize,
     pub(crate) orders: Receiver<Order>,
     pub(crate) control: ModelControl,
@@ -114,6 +117,9 @@ pub(crate) struct Loader {
     /// What was listed before it was looked at, and when that was done last.
     announced: BTreeSet<ModelName>,
     announced_at: Option<Instant>,
+    pipelines: pipelines::Pipelines,
+    /// Tells of a version that has lost a session, which no pipeline may go on using.
+    lost: (Sender<()>, Receiver<()>),
 }
 
 impl Loader {
@@ -129,6 +135,8 @@ impl Loader {
             refused: BTreeSet::new(),
             announced: BTreeSet::new(),
             announced_at: None,
+            pipelines: pipelines::Pipelines::default(),
+            lost: bounded(1),
         }
     }
 
@@ -143,6 +151,7 @@ impl Loader {
         let orders = self.parts.orders.clone();
         let mut cluster_changes = self.parts.cluster_changes.clone();
         let rollout_changes = self.parts.rollout_changes.clone();
+        let lost = self.lost.1.clone();
         let check_repeats =
             self.parts.load_check.as_ref().map_or_else(never, |check| check.repeats().clone());
         loop {
@@ -173,8 +182,9 @@ impl Loader {
                 recv(rollout_changes) -> _ => guarded(|| self.follow_rollouts()),
                 recv(rollouts_due) -> _ => guarded(|| self.follow_rollouts()),
                 recv(due) -> _ => guarded(|| self.look(&mut changes)),
+                recv(lost) -> _ => Ok(()),
             };
-            if let Err(panic) = done {
+            if let Err(panic) = done.and(guarded(|| self.follow_steps())) {
                 error!(panic, "the loader panicked");
             }
         }
@@ -204,7 +214,9 @@ impl Loader {
         }
         self.list_idle_versions(&scan);
         for name in &names {
-            match asked.get(name) {
+            // One that a pipeline has loaded as its step is not loaded twice.
+            let is_open = self.known.get(name).is_some_and(|known| known.values().any(|known| known.asked));
+            match asked.get(name).filter(|_| is_open) {
                 Some(versions) => drop(self.load_asked(&mut scan, name, versions.clone())),
                 None => drop(self.settle(&mut scan, name)),
             }
@@ -212,6 +224,7 @@ impl Loader {
         self.list_idle_versions(&scan);
         self.discard_unused();
         self.seen = scan;
+        self.follow_steps();
     }
 
     /// Throws away what the cache has of models that are gone.
@@ -255,6 +268,7 @@ impl Loader {
         for known in self.known.values_mut().flat_map(BTreeMap::values_mut) {
             known.crowded_out = false;
         }
+        self.find_pins(&scan);
         for name in scan.names() {
             let known = self.known.get(&name).into_iter().flat_map(BTreeMap::keys);
             scan.look_at(&name, known.copied());
@@ -353,6 +367,8 @@ impl Loader {
                     }
                 }
             }
+            // At once: the next load may take minutes, in which pipelines would run what was just replaced.
+            self.rebind_pipelines();
         }
         self.list(scan, name);
         self.list_files(scan, name);
@@ -399,7 +415,7 @@ impl Loader {
             (ModelControl::Watch { .. } | ModelControl::Poll { .. }, None) => LoadTrigger::There,
         };
         let known = self.known.get(name).unwrap_or(&NOTHING);
-        Situation { there, policy: scan.policy(name), known, eager }
+        Situation { there, policy: scan.policy(name), known, step_pins: self.pipelines.pins(name), eager }
     }
 
     fn chosen(&self, scan: &Scan, name: &ModelName) -> BTreeSet<ModelVersion> {
@@ -411,7 +427,7 @@ impl Loader {
     }
 
     /// Loads one version. Once it is ready it takes the place of its older load and of the versions that retire.
-    fn load(&mut self, scan: &Scan, id: &VersionId, retire: &[ModelVersion]) -> Result<(), String> {
+    fn load(&mut self, scan: &mut Scan, id: &VersionId, retire: &[ModelVersion]) -> Result<(), String> {
         let loaded_models = Arc::clone(&self.parts.loaded_models);
         let stamps = scan.stamps(id).cloned().unwrap_or_default();
         let is_crowded = self.loaded() >= VERSIONS_MAX;
@@ -431,10 +447,16 @@ impl Loader {
         // Before room is made: what may not be loaded needs none.
         let checked = self.parts.load_check.as_ref().map(|check| check.of(scan, id)).transpose();
         let is_refused = checked.is_err();
-        let room = checked.and_then(|checked| self.make_room(id, stamps.bytes()).map(|()| checked));
+        let steps = pipelines::steps_of(scan, id);
+        // Before its steps are loaded, so that a pipeline is known as one to those that name it.
+        self.set_unbound(id, &steps);
+        let room = checked.and_then(|checked| {
+            self.make_room(id, stamps.bytes()).and_then(|()| self.load_steps(scan, &steps)).map(|()| checked)
+        });
         let is_full = room.is_err() && !is_refused;
         let files = room.and_then(|checked| Ok(Files { checked, ..scan.files(id)? }));
         let opened = files.and_then(|files| guarded(|| self.open(id, &files))?);
+        self.set_unbound(id, if opened.is_ok() { &[] } else { &steps });
         let model = match opened {
             Ok(model) => model,
             Err(reason) => {

@@ -1,6 +1,12 @@
 //! One loaded version of a model: its signature, its waiting calls, and a thread per session.
 
-use std::{convert::Infallible, io, sync::Arc, thread, time::Duration};
+use std::{
+    convert::Infallible,
+    io,
+    sync::{Arc, Weak},
+    thread,
+    time::Duration,
+};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError, bounded};
 use lineside_node_generation::Generator;
@@ -15,6 +21,7 @@ use crate::{
     cancellation::{Canceller, Slot, WatchedVersion},
     elastic::{Cores, Instances},
     opening::ReadyVersion,
+    pipeline::BoundPipeline,
     queue::Lane,
     scheduler::{RequestSender, Scheduler},
     sequence::Sequences,
@@ -40,7 +47,11 @@ pub(crate) struct Model {
     pub(crate) sessions: usize,
     /// Writes the texts of a language model.
     pub(crate) generator: Option<Generator>,
+    /// Its steps, where it is a pipeline.
+    pub(crate) pipeline: Option<Arc<BoundPipeline>>,
     jobs: RequestSender,
+    /// Gone with the last worker.
+    scheduler: Weak<Scheduler>,
     ended: ThreadsEnded,
 }
 
@@ -132,10 +143,14 @@ impl Model {
                 lost: Arc::clone(&context.lost),
                 _alive: (alive.clone(), context.alive.clone()),
             };
+            let pipeline = ready.pipeline.clone();
             thread::Builder::new()
                 .name(format!("lineside-{}-{number}", id.name))
                 .stack_size(STACK_BYTES)
-                .spawn(move || worker.run())?;
+                .spawn(move || match pipeline {
+                    Some(pipeline) => worker.coordinate(pipeline),
+                    None => worker.run(),
+                })?;
         }
         context.counters.takes(ready.info.memory_bytes);
         context.watch.add(WatchedVersion {
@@ -160,7 +175,9 @@ impl Model {
             info: ready.info,
             sessions: ready.generator.as_ref().map_or(count, |generator| generator.info().slots),
             generator: ready.generator,
+            pipeline: ready.pipeline,
             jobs,
+            scheduler: Arc::downgrade(&scheduler),
             ended,
         })
     }
@@ -170,6 +187,13 @@ impl Model {
         self.jobs.try_send(job).map_err(|error| match error {
             TrySendError::Full(waiting) | TrySendError::Disconnected(waiting) => Box::new(waiting.job),
         })
+    }
+
+    /// The same for the step of a pipeline, for which there is always room. May wait for the batcher's lock.
+    pub(crate) fn push_step(&self, job: WaitingRequest<QueuedRequest>) -> Result<(), Box<QueuedRequest>> {
+        let Some(scheduler) = self.scheduler.upgrade() else { return Err(Box::new(job.job)) };
+        scheduler.push(job);
+        Ok(())
     }
 
     /// Tells when the workers have ended, once this version is dropped.

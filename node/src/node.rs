@@ -168,12 +168,14 @@ impl Node {
         let pending_loads = pending_loads.map_err(NodeError::Thread)?;
         let texts = RunningGenerations::default();
         let cores = sessions.min(cores().max(engine.physical_cores()));
+        let queue = Arc::new(Queue::new(sessions.get(), queue_max.get(), adaptive));
         let loader = Loader::new(Parts {
             node: id,
             opener: ModelOpener { engine, repository: models, library, sessions, trial, schema_trial, cache },
             loaded_models: Arc::clone(&loaded_models),
             watch: Arc::clone(&watch),
             cores: Arc::new(Cores::new(cores, texts.clone())),
+            queue: Arc::clone(&queue),
             queue_max,
             orders: to_do,
             control,
@@ -194,8 +196,6 @@ impl Node {
                 loader.run();
             })
             .map_err(NodeError::Thread)?;
-        let queue = Arc::new(Queue::new(sessions.get(), queue_max.get(), adaptive));
-
         let draining = AtomicBool::new(false);
         let cleared = Mutex::default();
         let node_state = Arc::new(NodeState {

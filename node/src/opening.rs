@@ -8,6 +8,7 @@
 //! Whatever fails gives a sentence for the person who put the model there, and changes nothing else.
 
 mod elasticity;
+mod graphless;
 mod language_model;
 mod tasks;
 
@@ -21,7 +22,7 @@ use std::{
 
 use lineside_node_generation::{Generator, SchemaValidator};
 use lineside_node_repository::{
-    Files, Signature,
+    Files, ModelFormat, Signature,
     foreign::is_gguf,
     gguf::{self, ConvertedModel},
     language_model::folder_of,
@@ -40,8 +41,18 @@ use lineside_wire::{BatchingInfo, DeclaredInfo, EngineInfo};
 use tracing::debug;
 
 use self::elasticity::{OpenedVersion, may_gain};
-pub(crate) use self::tasks::ScannedVersion;
-use crate::{batcher::Rules, cache::ResponseCache, elastic::Elasticity, sequence::Sequences};
+pub(crate) use self::{
+    graphless::{compile as compile_wasm, parse as parse_pipeline},
+    tasks::ScannedVersion,
+};
+use crate::{
+    batcher::Rules,
+    cache::ResponseCache,
+    elastic::Elasticity,
+    model::ReopenSession,
+    pipeline::{BoundPipeline, StepSource},
+    sequence::Sequences,
+};
 
 /// How often a version is opened whose files are changed each time between their check and their use.
 const OPENED_MAX: u32 = 3;
@@ -77,6 +88,9 @@ pub(crate) struct ReadyVersion {
     pub(crate) options: Options,
     /// In the place of sessions, where it is a language model.
     pub(crate) generator: Option<Generator>,
+    pub(crate) pipeline: Option<Arc<BoundPipeline>>,
+    /// Opens a session again, where that is not the engine's job.
+    pub(crate) reopen: Option<Arc<ReopenSession>>,
 }
 
 impl ModelOpener {
@@ -84,7 +98,12 @@ impl ModelOpener {
     ///
     /// # Errors
     /// For the person who put it there.
-    pub(crate) fn open(&self, name: &str, files: &Files) -> Result<ReadyVersion, String> {
+    pub(crate) fn open(
+        &self,
+        name: &str,
+        files: &Files,
+        steps: &dyn StepSource,
+    ) -> Result<ReadyVersion, String> {
         for _ in 0..OPENED_MAX {
             let begun = files.checked.as_ref().map(CheckedFiles::begin);
             let (mut source, settings) = Source::read(&files.repository, &files.settings, schema())?;
@@ -93,7 +112,19 @@ impl ModelOpener {
             let scanned =
                 self.engine.scan(&files.model, &settings.limits).map_err(|error| error.to_string())?;
             files.check_weights(&scanned.external)?;
-            let opened = self.open_scanned(name, files, settings, &source, &scanned);
+            let version = ScannedVersion {
+                repository: &self.repository,
+                files,
+                source: &source,
+                settings: &settings,
+                graph: &scanned,
+            };
+            let opened = match files.format() {
+                ModelFormat::Onnx => self.open_scanned(name, files, settings, &source, &scanned),
+                ModelFormat::Wasm => self.open_wasm(version),
+                ModelFormat::Pipeline => graphless::definition(name, version)
+                    .and_then(|pipeline| self.open_pipeline(&pipeline, steps)),
+            };
             // Also `false` where a process of its own has found a change, and had them checked again.
             let is_as_checked = begun.as_ref().map_or(Ok(true), OpenAttempt::is_as_checked);
             if is_as_checked == Ok(true) {
@@ -171,6 +202,7 @@ impl ModelOpener {
         decision.finding.extend(finding.map(|finding| format!("; {finding}")));
         let count = sessions.len() as u64 + u64::from(elasticity.wide.is_some());
         let rules = rules(&settings, &decision);
+        let tasks = tasks.with_batch_size(decision.max_size);
         let warnings = source.warnings().iter().cloned().chain(opened.warnings).collect();
         let memory_bytes = memory(&tried, scanned.bytes, count);
         let tried = ValidationResult { memory_bytes, ..tried };
@@ -191,6 +223,8 @@ impl ModelOpener {
             run_time,
             options,
             generator: None,
+            pipeline: None,
+            reopen: None,
         })
     }
 

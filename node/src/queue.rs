@@ -62,7 +62,7 @@ pub(crate) struct Queue {
     ///
     /// Below zero for a moment, when two threads meet.
     overtaken: AtomicIsize,
-    /// Calls that have given their place up and are not answered yet.
+    /// Calls that are not answered yet and use no slot: they have given their place up, or wait for their steps.
     answering: AtomicUsize,
     max: usize,
     slots: usize,
@@ -160,7 +160,7 @@ impl Queue {
         let place = |step| {
             let queue = Arc::clone(self);
             let lane = Arc::clone(lane);
-            Place { queue, lane, step, level, caller, asked: now, aim }
+            Place { queue, lane, step, level, caller, asked: now, aim, is_step: false }
         };
         // Nobody overtakes those who wait, for whom the next session is.
         if lane.count() == 0 && lane.take_session() {
@@ -190,6 +190,38 @@ impl Queue {
         self.waiting_max.fetch_max(before + 1, Ordering::Relaxed);
         self.callers.enter(caller);
         Ok(place(Step::Waits))
+    }
+
+    /// Gives a place to the step of a pipeline, past every limit: requests that fill the queue wait for these steps.
+    ///
+    /// Their number is bounded by the workers of pipelines times their steps.
+    pub(crate) fn admit_step(
+        self: &Arc<Self>,
+        lane: &Arc<Lane>,
+        request: PlaceRequest,
+        now: Instant,
+    ) -> Place {
+        let (level, caller) = (lane.level(request.priority), request.caller);
+        let step = if lane.count() == 0 && lane.take_session() {
+            lane.coming.fetch_add(1, Ordering::AcqRel);
+            Step::Comes
+        } else {
+            lane.waiting[level].fetch_add(1, Ordering::AcqRel);
+            self.callers.enter(caller);
+            Step::Waits
+        };
+        self.count(step).fetch_add(1, Ordering::AcqRel);
+        let aim = limit::aim(request.remaining, lane.run_time());
+        Place {
+            queue: Arc::clone(self),
+            lane: Arc::clone(lane),
+            step,
+            level,
+            caller,
+            asked: now,
+            aim,
+            is_step: true,
+        }
     }
 
     /// Whether fewer calls run than there are slots.
@@ -237,7 +269,7 @@ impl Queue {
         match step {
             Step::Waits => &self.waiting,
             Step::Comes | Step::Runs { .. } => &self.running,
-            Step::Answers => &self.answering,
+            Step::AwaitsSteps | Step::Answers => &self.answering,
         }
     }
 

@@ -12,6 +12,7 @@
 
 mod decision;
 mod reply;
+mod step;
 
 use std::{
     collections::BTreeMap,
@@ -34,6 +35,7 @@ use tracing::{info, warn};
 use self::decision::{Rollout, Verdict};
 use crate::{service::NodeState, statistics::now_ms};
 
+pub(crate) use decision::{Route, Side};
 pub(crate) use reply::RolloutReply;
 
 /// Most versions of which it is known how they did. A node has some models, and of each the last few matter.

@@ -109,6 +109,15 @@ impl<J> Scheduler<J> {
         }
     }
 
+    /// Queues a request past the channel, whose room is for those that the node's limit counts.
+    pub(crate) fn push(&self, waiting: WaitingRequest<J>) {
+        let mut batcher = lock(&self.batcher);
+        self.fill(&mut batcher);
+        batcher.push(waiting);
+        drop(batcher);
+        self.idle.wake_one();
+    }
+
     /// A request of this sequence has ended.
     pub(crate) fn ended(&self, sequence: &str) {
         lock(&self.batcher).ended(sequence);

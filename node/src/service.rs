@@ -37,6 +37,7 @@ use crate::{
     loader::Order,
     model::{Model, ThreadsEnded},
     pending_loads::PendingLoads,
+    pipeline::PipelineParams,
     queue::{Caller, Place, PlaceRequest, Queue, Refusal},
     rollout::Rollouts,
     sequence::Step,
@@ -133,6 +134,7 @@ struct CheckedCall {
     request: Request,
     step: Option<Step>,
     cache_key: Option<CacheKey>,
+    pipeline: Option<Box<PipelineParams>>,
     deadline: Instant,
 }
 
@@ -296,9 +298,9 @@ impl NodeState {
             }
         };
         let traits = traits(model, &checked, terms);
-        let CheckedCall { request, step, cache_key, deadline } = checked;
+        let CheckedCall { request, step, cache_key, pipeline, deadline } = checked;
         let late = Instant::from_std(traits.deadline);
-        let job = QueuedRequest { request, step, cache_key, arrived, deadline, reply, place };
+        let job = QueuedRequest { request, step, cache_key, pipeline, arrived, deadline, reply, place };
         match model.push(WaitingRequest { job, traits }) {
             Ok(()) => self.watch.by(late),
             Err(job) => {
@@ -457,13 +459,19 @@ fn fit(
             miss = Some((key, begun.elapsed()));
         }
     }
-    let request = model.tasks.fit(&model.id.name, &model.signature, &params, given)?;
+    let (request, pipeline) = match &model.pipeline {
+        None => (model.tasks.fit(&model.id.name, &model.signature, &params, given)?, None),
+        Some(pipeline) => {
+            let request = pipeline.fit(&model.tasks, &mut params, given)?;
+            (request, Some(Box::new(PipelineParams { params, is_retry: context.attempt > 0 })))
+        }
+    };
     // What does not fit was never accepted, and so not looked for.
     if let Some((_, took)) = miss {
         model.counters.looked_up(false, took);
     }
     let cache_key = miss.map(|(key, _)| key);
-    Ok(CallCheck::New(CheckedCall { request, step, cache_key, deadline }))
+    Ok(CallCheck::New(CheckedCall { request, step, cache_key, pipeline, deadline }))
 }
 
 /// Until when a call may wait, where its model or its caller says so.
@@ -480,14 +488,11 @@ fn queued_until(model: &Model, asked: Option<&Parameter>, arrived: Instant) -> O
 /// What of a call matters for its place among those that wait.
 fn traits(model: &Model, checked: &CheckedCall, terms: CallTerms) -> RequestTraits {
     let CallTerms { arrived, queued_until, priority, .. } = terms;
-    let rows = match &checked.request {
-        Request::Tensors { rows, .. } => *rows,
-        Request::Task(_) => 1,
-    };
+    let batching = model.info.batching.as_ref().filter(|_| checked.step.is_none());
     let late = queued_until.map_or(checked.deadline, |late| late.min(checked.deadline));
     RequestTraits {
-        rows,
-        shape: model.info.batching.as_ref().and_then(|batching| shape(checked, batching.max_size)),
+        rows: rows(&checked.request),
+        shape: batching.and_then(|batching| shape(&checked.request, batching.max_size)),
         priority,
         arrived: arrived.into_std(),
         deadline: late.into_std(),
@@ -495,10 +500,17 @@ fn traits(model: &Model, checked: &CheckedCall, terms: CallTerms) -> RequestTrai
     }
 }
 
-/// What requests must share to run together; `None` where a request belongs to a sequence or is no plain tensors.
-fn shape(checked: &CheckedCall, rows_max: u32) -> Option<Arc<[u64]>> {
-    let Request::Tensors { fitting, .. } = &checked.request else { return None };
-    joining::shape(&fitting.inputs, u64::from(rows_max)).filter(|_| checked.step.is_none())
+pub(crate) const fn rows(request: &Request) -> u64 {
+    match request {
+        Request::Tensors { rows, .. } => *rows,
+        Request::Task(_) => 1,
+    }
+}
+
+/// What requests must share to run together; `None` where a request is no plain tensors.
+pub(crate) fn shape(request: &Request, rows_max: u32) -> Option<Arc<[u64]>> {
+    let Request::Tensors { fitting, .. } = request else { return None };
+    joining::shape(&fitting.inputs, u64::from(rows_max))
 }
 
 fn busy(name: &ModelName, refusal: Refusal, place_request: PlaceRequest) -> Fault {

@@ -3,6 +3,7 @@
 //! One call runs with its inputs as they were received. Several run together ([`Work::together`]); when that fails, each
 //! runs alone, so that an error meets only its cause. A run is stopped on the way when nobody waits for it any more.
 
+mod coordinator;
 mod joint_run;
 mod work;
 
@@ -23,6 +24,7 @@ use crate::{
     elastic::{Instances, LockedSession},
     in_process::Reply,
     model::{OnSessionLost, ReopenSession, ThreadGuard},
+    pipeline::PipelineParams,
     queue::Place,
     scheduler::Scheduler,
     sequence::{Sequences, Step},
@@ -36,6 +38,8 @@ pub(crate) struct QueuedRequest {
     pub(crate) step: Option<Step>,
     /// Where its answer is kept.
     pub(crate) cache_key: Option<CacheKey>,
+    /// Of a request to a pipeline.
+    pub(crate) pipeline: Option<Box<PipelineParams>>,
     pub(crate) arrived: Instant,
     pub(crate) deadline: Instant,
     pub(crate) reply: Reply,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 pub mod task_kind {
     #![expect(missing_docs, reason = "each value is its own description")]
 
+    pub const PIPELINE: &str = "pipeline";
     pub const IMAGE_CLASSIFICATION: &str = "image classification";
     pub const OBJECT_DETECTION: &str = "object detection";
     pub const ANOMALY_DETECTION: &str = "anomaly detection";

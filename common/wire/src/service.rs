@@ -272,6 +272,13 @@ pub struct EngineInfo {
     pub task_rejection: String,
 }
 
+impl EngineInfo {
+    /// The [`provider`](Self::provider) of a pipeline, whose steps have their own.
+    pub const PIPELINE: &str = "pipeline";
+    /// The [`provider`](Self::provider) of a WebAssembly module.
+    pub const WASM: &str = "wasm";
+}
+
 /// A task of a loaded model.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskInfo {

@@ -138,6 +138,11 @@ fn check_prediction(info: Option<&TaskInfo>, document: &[u8]) -> Result<(), Stri
     let is_verdict =
         |word: Option<&str>| words.is_empty() || words.iter().any(|own| Some(own.as_str()) == word);
 
+    if kind == task_kind::PIPELINE {
+        // A single model's verdict, or none, cannot stand in for one over several steps.
+        let prediction = serde_json::from_slice::<PipelinePrediction>(document).map_err(|_| malformed())?;
+        return if is_verdict(prediction.verdict.as_deref()) { Ok(()) } else { Err(lacks_verdict(words)) };
+    }
     let prediction = Prediction::read(document).ok_or_else(malformed)?;
     let is_list = prediction.rows.is_none() && prediction.results.is_some();
     // A list of texts has no verdict of its own, whereas a table has.
@@ -158,13 +163,18 @@ fn check_prediction(info: Option<&TaskInfo>, document: &[u8]) -> Result<(), Stri
     if read.is_none() || (is_empty && !(is_list && takes_lists)) {
         return Err(malformed());
     }
-    if !has_verdicts {
-        return Err(format!(
-            "the prediction lacks the verdict {}: define it in the target's model.toml",
-            words.join(" or ")
-        ));
-    }
-    Ok(())
+    if has_verdicts { Ok(()) } else { Err(lacks_verdict(words)) }
+}
+
+#[derive(serde::Deserialize)]
+struct PipelinePrediction {
+    verdict: Option<String>,
+    #[serde(rename = "steps")]
+    _steps: Vec<serde::de::IgnoredAny>,
+}
+
+fn lacks_verdict(words: &[String]) -> String {
+    format!("the prediction lacks the verdict {}: define it in the target's model.toml", words.join(" or "))
 }
 
 /// The kind of task that gives this part of a prediction; `None` if it is malformed.

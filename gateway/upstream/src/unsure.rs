@@ -110,6 +110,9 @@ fn task_mismatch(rule: &UnsureConfig, TaskInfo { kind, output, .. }: &TaskInfo) 
             }
             None => classifier_mismatch(rule.below?, output.as_ref()?),
         },
+        task_kind::PIPELINE => {
+            Some("is a pipeline, which has no confidence: remove unsure_below and unsure_band".to_owned())
+        }
         task_kind::IMAGE_EMBEDDING | task_kind::RERANKING | task_kind::TABLE_REGRESSION => {
             Some(format!("does {kind}, which has no confidence: remove unsure_below and unsure_band"))
         }

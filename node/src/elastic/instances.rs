@@ -82,6 +82,12 @@ impl Instances {
         &self.own[number]
     }
 
+    /// Counts a core as busy during work that needs no session.
+    pub(crate) fn on_one_core<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _core = self.cores.occupy(1);
+        work()
+    }
+
     /// Held for one lookup, and only around runs that could use more cores.
     pub(super) fn times(&self) -> MutexGuard<'_, RunTimes> {
         self.times.lock().unwrap_or_else(PoisonError::into_inner)

@@ -66,6 +66,7 @@ impl Loader {
     /// What is loaded. The version that room is made for stays, if an older load of it serves.
     fn residents(&self, stays: &VersionId) -> Vec<ResidentVersion> {
         let models = self.parts.loaded_models.serving();
+        let steps = self.steps_in_use(&models, stays);
         let resident = |model: &Arc<Model>| {
             let last_ms = model.counters.read(&model.id).last_inference_ms;
             let loaded_ms = self.loaded_ms.get(&model.id).copied().unwrap_or_default();
@@ -81,6 +82,7 @@ impl Loader {
                 used_ms: last_ms.max(loaded_ms),
                 busy: model.id == *stays
                     || !model.lane.is_idle()
+                    || steps.contains(&model.id)
                     || keeps_state()
                     || self.parts.rollouts.compares(&model.id),
             }
@@ -92,6 +94,7 @@ impl Loader {
         let Some(model) = self.unload_until_asked(id) else { return };
         let ended = model.ended();
         drop(model);
+        self.rebind_pipelines();
         if !ended.within(EVICT_WAIT_MAX) {
             warn!(model = %id.name, version = %id.version, "calls are still running on a model that was \
                 evicted to free memory");

@@ -11,14 +11,19 @@ use lineside_node_runtime::backend::{OpenError, Options};
 use super::{Loader, Parts};
 use crate::{
     model::{Model, OnSessionLost, WorkerContext},
+    opening::ReadyVersion,
     reload::ModelControl,
 };
 
 impl Loader {
     /// Opens a version and starts its workers.
     pub(super) fn open(&self, id: &VersionId, files: &Files) -> Result<Model, String> {
+        self.start(id, files, self.parts.opener.open(id.name.as_str(), files, self)?)
+    }
+
+    /// Starts the workers of a version that was opened.
+    pub(super) fn start(&self, id: &VersionId, files: &Files, ready: ReadyVersion) -> Result<Model, String> {
         let Parts { node, opener, watch, queue_max, cores, alive, .. } = &self.parts;
-        let ready = opener.open(id.name.as_str(), files)?;
         let served = self.parts.loaded_models.find(&id.name, Some(id.version));
         // A typo in `config.json` must not take a serving version's task away, as one in `model.toml` does not.
         let is_task_rejected = ready.info.warnings.contains(&ready.info.task_rejection);
@@ -59,7 +64,7 @@ impl Loader {
             watch: Arc::clone(watch),
             cores: Arc::clone(cores),
             alive: alive.clone(),
-            reopen: Arc::new(open),
+            reopen: ready.reopen.clone().unwrap_or_else(|| Arc::new(open)),
             lost: self.when_lost(id, serial),
         };
         Model::start(id.clone(), ready, &context).map_err(|error| format!("cannot start a thread: {error}"))
@@ -68,10 +73,11 @@ impl Loader {
     fn when_lost(&self, id: &VersionId, serial: u64) -> Arc<OnSessionLost> {
         // Weak: a worker must not keep its own version alive.
         let loaded_models = Arc::downgrade(&self.parts.loaded_models);
-        let id = id.clone();
+        let (id, lost) = (id.clone(), self.lost.0.clone());
         Arc::new(move |reason| {
             if let Some(loaded_models) = loaded_models.upgrade() {
                 loaded_models.lose(&id, serial, reason);
+                let _already_told = lost.try_send(());
             }
         })
     }

@@ -38,6 +38,8 @@ impl Loader {
                 return drop(reply.send(self.validate(&repository, &id)));
             }
         };
+        // Before the response, after which a caller expects the pipelines to have followed.
+        self.follow_steps();
         match outcome {
             Ok(mut models) => {
                 shorten_models(&mut models, ANSWER_LIST_BYTES_MAX);
@@ -112,6 +114,7 @@ impl Loader {
             };
             let ended = model.ended();
             drop(model);
+            self.rebind_pipelines();
             if !ended.within(UNLOAD_WAIT_MAX) {
                 warn!(model = %id.name, version = %id.version, "calls are still running on an unloaded \
                     model");

@@ -58,8 +58,14 @@ impl Loader {
         scan.look_at(&id.name, [id.version]);
         let checked = self.parts.load_check.as_ref().map(|check| check.of(&scan, id)).transpose()?;
         self.make_room(id, scan.stamps(id).map_or(0, repository::Stamps::bytes))?;
+        let steps = super::pipelines::steps_of(&scan, id);
+        // Where models load at a request, a pipeline cannot be judged without one for its steps.
+        if !steps.is_empty() && self.parts.pending_loads.is_some() {
+            let mut own = self.scan()?;
+            self.load_steps(&mut own, &steps)?;
+        }
         let files = Files { checked, ..scan.files(id)? };
-        let ready = guarded(|| self.parts.opener.open(id.name.as_str(), &files))??;
+        let ready = guarded(|| self.parts.opener.open(id.name.as_str(), &files, &*self))??;
         Ok(Capabilities::new(&ready.tasks.list(), &ready.info))
     }
 }

@@ -86,6 +86,8 @@ impl ModelOpener {
             run_time: None,
             options: Options::default(),
             generator: Some(generator),
+            pipeline: None,
+            reopen: None,
         })
     }
 }

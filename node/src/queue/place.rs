@@ -20,13 +20,15 @@ pub(super) enum Step {
     Runs {
         holds: bool,
     },
+    /// A pipeline keeps its worker, but only its steps count as running.
+    AwaitsSteps,
     Answers,
 }
 
 impl Step {
     /// Whether a session is taken by the call.
     pub(super) const fn holds(self) -> bool {
-        matches!(self, Self::Comes | Self::Runs { holds: true })
+        matches!(self, Self::Comes | Self::Runs { holds: true } | Self::AwaitsSteps)
     }
 }
 
@@ -42,6 +44,8 @@ pub(crate) struct Place {
     pub(super) asked: Instant,
     /// How long it should wait at most.
     pub(super) aim: Duration,
+    /// Of the step of a pipeline, which gives way to nobody.
+    pub(super) is_step: bool,
 }
 
 /// A call that found no place, and whose place it may have instead.
@@ -84,12 +88,21 @@ impl Place {
     /// goes first.
     pub(crate) fn yields_to(&self, claim: &Claim) -> Option<usize> {
         let asked_for = claim.of.is_none_or(|caller| caller == self.caller);
-        (asked_for && claim.concerns(&self.lane, self.level)).then_some(self.level)
+        (asked_for && !self.is_step && claim.concerns(&self.lane, self.level)).then_some(self.level)
     }
 
     /// Its priority's place among the others, 0 the highest.
     pub(crate) const fn level(&self) -> usize {
         self.level
+    }
+
+    pub(crate) const fn caller(&self) -> Caller {
+        self.caller
+    }
+
+    /// The request of a pipeline, which has begun, waits for its steps from now on.
+    pub(crate) fn await_steps(&mut self) {
+        self.advance(Step::AwaitsSteps);
     }
 
     /// When there may be a place for it again.
@@ -181,7 +194,7 @@ impl Place {
                 self.queue.callers.leave(self.caller);
             }
             Step::Comes => _ = self.lane.coming.fetch_sub(1, Ordering::AcqRel),
-            Step::Runs { .. } | Step::Answers => {}
+            Step::Runs { .. } | Step::AwaitsSteps | Step::Answers => {}
         }
         self.step = to;
     }

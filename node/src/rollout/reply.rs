@@ -16,6 +16,7 @@ use super::{
     decision::{Route, Side, Verdict},
 };
 use crate::{
+    cancellation::is_abandoned,
     elastic::SavedTime,
     in_process::Reply,
     model::Model,
@@ -144,10 +145,7 @@ impl RolloutReply {
     }
 
     pub(crate) fn fail(self, fault: &Fault, report: Option<&RunReport>) {
-        let is_lost = matches!(
-            fault.code,
-            FaultCode::Cancelled | FaultCode::DeadlineExceeded | FaultCode::DeadlineExceededRunning
-        );
+        let is_lost = is_abandoned(fault);
         match self.part {
             Part::Stable if is_lost => self.rollout.note(|rollout| rollout.lost(Side::Stable)),
             Part::Candidate(_) if is_lost => self.rollout.note(|rollout| rollout.lost(Side::Candidate)),

@@ -15,6 +15,7 @@ mod isolation;
 mod load_check;
 mod onnx;
 mod overload;
+mod pipelines;
 mod reload;
 mod rollouts;
 mod safety;

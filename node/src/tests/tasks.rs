@@ -1,6 +1,7 @@
 //! Images, texts, classes and statistics, on the real ONNX Runtime.
 
 mod images;
+mod pipelines;
 mod reports;
 mod texts;
 

@@ -173,8 +173,10 @@ impl Work<'_> {
             parameters,
         };
         let report = self.report(&mut job, ran);
-        if let Reply::Rollout(reply) = &mut job.reply {
-            reply.saved = ran.saved;
+        match &mut job.reply {
+            Reply::Rollout(reply) => reply.saved = ran.saved,
+            Reply::Step(reply) => reply.saved = ran.saved,
+            Reply::Peer(_) | Reply::Here(..) => {}
         }
         job.reply.answer(result, report, payload);
     }

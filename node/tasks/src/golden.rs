@@ -1,7 +1,10 @@
 //! Answers that a version has to give before it serves: `golden/*.json` beside its `model.onnx`.
 //!
 //! Each file is a request of the Open Inference Protocol with the `outputs` of its answer, as any client has them. A version
-//! that gives others does not load, so that the one before serves on.
+//! that gives others does not load, so that the one before serves on. For a pipeline, an input can name an image's `file`
+//! beside it, and its `prediction` is compared as JSON.
+
+mod prediction;
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -43,7 +46,10 @@ struct GoldenTensor {
     name: String,
     datatype: Option<Datatype>,
     shape: Option<Vec<u64>>,
+    #[serde(default)]
     data: Value,
+    /// In the place of `data`: a file beside the JSON file, as one element of BYTES.
+    file: Option<String>,
 }
 
 /// Has a version answer what lies beside it; one without such files has nothing to prove.
@@ -92,29 +98,60 @@ fn answer(
     signature: &Signature,
     session: &mut dyn Session,
 ) -> Result<(), String> {
-    let bytes = fs::metadata(file).map_err(|error| error.to_string())?.len();
-    if bytes > FILE_BYTES_MAX.min(MODEL_BYTES_MAX) {
-        return Err(format!("it has {bytes} bytes: at most {FILE_BYTES_MAX} are read"));
-    }
-    let text = fs::read(file).map_err(|error| error.to_string())?;
+    let text = read(file)?;
     let Golden { inputs, outputs, tolerance } = serde_json::from_slice(&text)
         .map_err(|error| format!("expected a request and the outputs of its response: {error}"))?;
-    let given = inputs.iter().map(|input| tensor(input, &signature.inputs)).collect::<Result<Vec<_>, _>>()?;
+    let given = inputs.iter().map(|input| match &input.file {
+        Some(name) => file_tensor(input, file, name).map_err(|reason| format!("the file {name:?}: {reason}")),
+        None => tensor(input, &signature.inputs),
+    });
+    let given = given.collect::<Result<Vec<_>, _>>()?;
     let wanted: Vec<_> = outputs.iter().map(|output| output.name.clone()).collect();
-    let limits = ShapeLimits::new(&ModelLimits::default(), signature.inputs.iter());
+    let has_file = inputs.iter().any(|input| input.file.is_some());
+    let limits = ShapeLimits::new(&ModelLimits::default(), signature.inputs.iter()).with_binary(has_file);
     let request = fitting(name, signature, &limits, given, &wanted).map_err(|fault| fault.message)?;
     let answers = session.run(&request.inputs, &request.wanted).map_err(|error| error.to_string())?;
     for (expected, answer) in outputs.iter().zip(&answers) {
-        let expected = tensor(expected, &signature.outputs)?;
-        compare(&expected, answer, tolerance)
-            .map_err(|reason| format!("the output {:?} {reason}", expected.name))?;
+        let compared = match prediction::expected(&expected.name, &expected.data) {
+            Some(document) => prediction::compare(&document, answer, tolerance),
+            None => compare(&tensor(expected, &signature.outputs)?, answer, tolerance),
+        };
+        compared.map_err(|reason| format!("the output {:?} {reason}", expected.name))?;
     }
     Ok(())
 }
 
+fn read(file: &Path) -> Result<Vec<u8>, String> {
+    let bytes = fs::metadata(file).map_err(|error| error.to_string())?.len();
+    if bytes > FILE_BYTES_MAX.min(MODEL_BYTES_MAX) {
+        return Err(format!("it has {bytes} bytes: at most {FILE_BYTES_MAX} are read"));
+    }
+    fs::read(file).map_err(|error| error.to_string())
+}
+
+/// The file `name` beside `json` as an input.
+fn file_tensor(golden: &GoldenTensor, json: &Path, name: &str) -> Result<Tensor, String> {
+    if !golden.data.is_null() {
+        return Err("its input also has data: keep one of them".to_owned());
+    }
+    let file = json.with_file_name(name);
+    let is_plain = || fs::symlink_metadata(&file).is_ok_and(|metadata| metadata.is_file());
+    if name.contains(['/', '\\']) || !is_plain() {
+        return Err(format!(
+            "there is no such file in {DIRECTORY}: copy it there, and name it without a path"
+        ));
+    }
+    let bytes = bytes_tensor([&read(&file)?[..]]).map_err(|error| error.to_string())?;
+    Tensor::new(golden.name.clone(), Datatype::Bytes, vec![1], bytes.into())
+        .map_err(|error| error.to_string())
+}
+
 /// A tensor out of JSON. What its file does not say of it is as the model has it.
 fn tensor(golden: &GoldenTensor, specs: &[TensorSpec]) -> Result<Tensor, String> {
-    let GoldenTensor { name, datatype, shape, data } = golden;
+    let GoldenTensor { name, datatype, shape, data, file } = golden;
+    if data.is_null() || file.is_some() {
+        return Err(format!("{name:?} needs data; only an input can name a file instead"));
+    }
     let spec = specs.iter().find(|spec| spec.name == *name);
     let datatype = datatype.or_else(|| spec.map(|spec| spec.datatype));
     let datatype = datatype.ok_or_else(|| format!("the model has no {name:?}"))?;
@@ -195,6 +232,7 @@ fn compare(expected: &Tensor, answer: &Tensor, tolerance: f32) -> Result<(), Str
     let texts = |tensor: &Tensor| -> Vec<String> {
         let elements = match tensor.datatype {
             Datatype::Bytes => bytes_elements(&tensor.bytes, tensor.shape.elements()).unwrap_or_default(),
+            Datatype::Bool => return tensor.bytes.iter().map(|byte| (*byte != 0).to_string()).collect(),
             _ => tensor.bytes.chunks(1).collect(),
         };
         elements

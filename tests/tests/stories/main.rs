@@ -26,6 +26,8 @@ mod network;
 mod one_process;
 mod operator;
 mod overload;
+mod pipeline_pushes;
+mod pipelines;
 mod repository;
 mod restarting;
 mod rollouts;

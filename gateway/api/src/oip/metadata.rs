@@ -45,7 +45,7 @@ pub struct ModelMetadata<'a> {
     pub name: &'a str,
     #[schemars(with = "Vec<String>")]
     pub versions: Vec<ModelVersion>,
-    #[schemars(extend("const" = "onnx_onnxv1"))]
+    #[schemars(extend("enum" = ["onnx_onnxv1", "lineside_pipeline", "lineside_wasm"]))]
     pub platform: &'static str,
     #[schemars(with = "Vec<schema_refs::TensorSpec>")]
     pub inputs: &'a [TensorSpec],
@@ -66,10 +66,19 @@ impl<'a> ModelMetadata<'a> {
         Ok(Self {
             name: model.name.as_str(),
             versions: versions.collect(),
-            platform: "onnx_onnxv1",
+            platform: own_platform(model).unwrap_or("onnx_onnxv1"),
             inputs: &model.inputs,
             outputs: &model.outputs,
         })
+    }
+}
+
+/// The platform of a model that ONNX Runtime does not run. Not Triton's `ensemble`, whose clients would look for its steps.
+pub(crate) fn own_platform(model: &ModelInfo) -> Option<&'static str> {
+    match model.engine.as_ref()?.provider.as_str() {
+        lineside_wire::EngineInfo::PIPELINE => Some("lineside_pipeline"),
+        lineside_wire::EngineInfo::WASM => Some("lineside_wasm"),
+        _ => None,
     }
 }
 

@@ -18,6 +18,7 @@ pub use generate::{parse as parse_generate, write as write_generated};
 pub(crate) use input::Beside;
 pub use input::dims_of;
 pub use json_data::parse as parse_data;
+pub(crate) use metadata::own_platform;
 pub use metadata::{EXTENSIONS, ModelMetadata, ModelReady, ServerMetadata};
 pub use raw::raw_request;
 pub use request::{Form, InferRequest, Settings, Wants, parse, parse_named};

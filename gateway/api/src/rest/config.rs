@@ -147,12 +147,13 @@ impl<'a> ModelConfig<'a> {
                 .map_or("", String::as_str),
             is_shape_tensor: false,
         };
+        let platform = crate::oip::own_platform(model);
         let is_stateful = engine.is_some_and(|engine| engine.stateful);
         let is_cached = engine.is_some_and(|engine| engine.cache_bytes_max > 0);
         Self {
             name: model.name.as_str(),
-            platform: "onnxruntime_onnx",
-            backend: "onnxruntime",
+            platform: platform.unwrap_or("onnxruntime_onnx"),
+            backend: platform.unwrap_or("onnxruntime"),
             version_policy: VersionPolicy::of(engine.and_then(|engine| engine.versions.as_ref())),
             max_batch_size,
             input: model.inputs.iter().map(input).collect(),
@@ -162,7 +163,7 @@ impl<'a> ModelConfig<'a> {
                 kind: engine.map_or("KIND_CPU", |engine| kind(&engine.provider)),
                 count: model.slots,
             }],
-            default_model_filename: "model.onnx",
+            default_model_filename: if platform.is_some() { "" } else { "model.onnx" },
             dynamic_batching: engine.filter(|_| !is_stateful).and_then(DynamicBatching::of),
             sequence_batching: engine.filter(|_| is_stateful).map(SequenceBatching::of),
             parameters: parameters(model),
@@ -227,7 +228,7 @@ fn signed(size: u32) -> i32 {
 /// Where a provider of ONNX Runtime computes, in Triton's words. One that chooses the device itself is the backend's affair.
 fn kind(provider: &str) -> &'static str {
     match provider {
-        "" | "cpu" | "xnnpack" => "KIND_CPU",
+        "" | "cpu" | "xnnpack" | lineside_wire::EngineInfo::WASM => "KIND_CPU",
         "cuda" | "tensorrt" | "nvrtx" | "rocm" | "migraphx" | "directml" | "webgpu" => "KIND_GPU",
         _ => "KIND_MODEL",
     }

@@ -1,0 +1,107 @@
+//! The models of a pipeline's steps, for a check without a node.
+
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroUsize,
+    sync::Arc,
+};
+
+use lineside_node_generation::RunningGenerations;
+use lineside_node_repository::{Files, ModelFormat, Scan, VersionId, policy, settings::Source};
+use lineside_node_runtime::backend::OpenError;
+use lineside_wire::{ModelName, ModelVersion, NodeId};
+
+use crate::{
+    cancellation::Canceller,
+    elastic::Cores,
+    model::{Model, ThreadGuard, ThreadsEnded, WorkerContext},
+    opening::{ModelOpener, parse_pipeline},
+    pipeline::{NESTED, StepQueue, StepSource, StepVersions, step_error},
+    queue::Queue,
+    service::NodeThreads,
+};
+
+/// Opens the models that a pipeline asks for, with one worker each.
+pub(super) struct OpenedSteps<'a> {
+    scan: &'a Scan,
+    opener: &'a ModelOpener,
+    models: RefCell<BTreeMap<VersionId, Arc<Model>>>,
+    queue: StepQueue,
+    alive: ThreadGuard,
+    /// Last, so that it waits for the threads of what was dropped before it.
+    _threads: NodeThreads,
+}
+
+impl<'a> OpenedSteps<'a> {
+    pub(super) fn new(scan: &'a Scan, opener: &'a ModelOpener) -> Result<Self, String> {
+        let (alive, ended) = ThreadsEnded::pair();
+        let watch =
+            Canceller::start(alive.clone()).map_err(|error| format!("cannot start a thread: {error}"))?;
+        let queue = StepQueue { queue: Arc::new(Queue::new(1, 1, false)), watch };
+        Ok(Self { scan, opener, models: RefCell::default(), queue, alive, _threads: NodeThreads(ended) })
+    }
+
+    fn open(&self, id: &VersionId, files: &Files) -> Result<Model, String> {
+        let ready = self.opener.open(id.name.as_str(), files, self)?;
+        let context = WorkerContext {
+            node: NodeId::from_bytes([0; 16]),
+            serial: 0,
+            counters: Arc::default(),
+            queue_max: 1,
+            watch: Arc::clone(&self.queue.watch),
+            cores: Arc::new(Cores::new(NonZeroUsize::MIN, RunningGenerations::default())),
+            alive: self.alive.clone(),
+            reopen: Arc::new(|| Err(OpenError::Panicked("a check does not open it again".to_owned()))),
+            lost: Arc::new(|_| ()),
+        };
+        Model::start(id.clone(), ready, &context).map_err(|error| format!("cannot start a thread: {error}"))
+    }
+}
+
+impl StepSource for OpenedSteps<'_> {
+    fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, String> {
+        let (id, files) = locate(self.scan, name, version)?;
+        let opened = self.models.borrow().get(&id).cloned();
+        let stable = match opened {
+            Some(model) => model,
+            None => {
+                let model = self.open(&id, &files);
+                Arc::new(
+                    model.map_err(|reason| format!("its version {} does not load: {reason}", id.version))?,
+                )
+            }
+        };
+        self.models.borrow_mut().insert(id, Arc::clone(&stable));
+        Ok(StepVersions { stable, candidate: None })
+    }
+
+    fn queue(&self) -> StepQueue {
+        self.queue.clone()
+    }
+}
+
+/// Checks a pipeline as far as that needs no model to be opened.
+pub(super) fn check(scan: &Scan, source: &Source) -> Result<(), String> {
+    parse_pipeline(source)?.models().iter().try_for_each(|step| {
+        locate(scan, &step.model, step.version).map(drop).map_err(|reason| step_error(source, step, &reason))
+    })
+}
+
+/// The version that a node would run a step with.
+fn locate(scan: &Scan, name: &ModelName, pinned: Option<ModelVersion>) -> Result<(VersionId, Files), String> {
+    let there: BTreeSet<_> = scan.of(name).into_keys().collect();
+    let chosen = scan.policy(name).map_or_else(|| there.clone(), |policy| policy::chosen(&there, policy));
+    let version = match (pinned, chosen.last()) {
+        (Some(pinned), Some(_)) if !there.contains(&pinned) => Err(format!("it has no version {pinned}")),
+        // A node also loads an older version that a step pins.
+        (Some(pinned), Some(latest)) if *latest < pinned => Err(format!(
+            "its version {pinned} does not serve: add it to the key versions of that model's settings"
+        )),
+        (pinned, Some(latest)) => Ok(pinned.unwrap_or(*latest)),
+        (_, None) => Err("it is not in this repository: put it beside the pipeline".to_owned()),
+    }?;
+    let id = VersionId { name: name.clone(), version };
+    let files = scan.files(&id)?;
+    if files.format() == ModelFormat::Pipeline { Err(NESTED.to_owned()) } else { Ok((id, files)) }
+}

@@ -1,0 +1,161 @@
+//! Opens the models that have no ONNX graph: pipelines and WebAssembly modules.
+
+use std::sync::Arc;
+
+use lineside_node_pipeline::{Pipeline, PipelineError};
+use lineside_node_repository::{
+    Files, Signature,
+    settings::{SettingError, Source},
+};
+use lineside_node_runtime::{
+    backend::{OpenError, Options, Session, guarded},
+    measure::Decision,
+    validation::ValidationResult,
+};
+use lineside_node_tasks::{Tasks, golden};
+use lineside_wire::EngineInfo;
+
+use super::{ModelOpener, ReadyVersion, ScannedVersion, info, rules};
+use crate::{
+    cache::ResponseCache,
+    elastic::Elasticity,
+    model::ReopenSession,
+    pipeline::{Definition, PipelineSession, StepSource},
+};
+
+/// A WebAssembly module that was compiled.
+pub(crate) struct Module {
+    pub(crate) signature: Signature,
+    memory_bytes: u64,
+    session: Arc<ReopenSession>,
+}
+
+impl ModelOpener {
+    /// Binds a pipeline to the models that `steps` has now.
+    ///
+    /// # Errors
+    /// For the person who wrote it, with file and line.
+    pub(crate) fn open_pipeline(
+        &self,
+        definition: &Arc<Definition>,
+        steps: &dyn StepSource,
+    ) -> Result<ReadyVersion, String> {
+        let Definition { name, files, source, settings, scanned, .. } = &**definition;
+        let bound = definition.bind(steps)?;
+        let (binding, queue) = (Arc::clone(&bound.stable), bound.queue.clone());
+        let session = move || -> Result<Box<dyn Session>, OpenError> {
+            Ok(Box::new(PipelineSession {
+                name: name.clone(),
+                binding: Arc::clone(&binding),
+                queue: queue.clone(),
+            }))
+        };
+        let version =
+            ScannedVersion { repository: &self.repository, files, source, settings, graph: scanned };
+        let signature = bound.stable.plan.signature();
+        let mut ready = self.graphless(version, signature, &session, EngineInfo::PIPELINE)?;
+        ready.info.tasks = bound.stable.plan.task_info().into_iter().collect();
+        // A cached response would keep requests from a new version, and could outlive one that is rolled back.
+        ready.cache = ready.cache.filter(|_| bound.canaries.is_empty());
+        ready.pipeline = Some(Arc::new(bound));
+        Ok(ready)
+    }
+
+    pub(super) fn open_wasm(&self, version: ScannedVersion<'_>) -> Result<ReadyVersion, String> {
+        let ScannedVersion { files, source, settings, .. } = version;
+        if settings.instances.threads() > 1 || settings.instances.spinning == Some(true) {
+            let reason = "a WebAssembly model runs on one thread: remove threads and spinning";
+            return Err(source.tell(&SettingError::new("instances", reason)));
+        }
+        let Module { signature, memory_bytes, session } = guarded(|| compile(files, source))??;
+        let mut ready = self.graphless(version, &signature, &*session, EngineInfo::WASM)?;
+        if let Some(session) = ready.sessions.first_mut() {
+            let (tasks, warnings) = version.tasks(&signature, Some(session.as_mut() as _))?;
+            guarded(|| golden::check(&files.repository, &files.model, &signature, session.as_mut()))??;
+            ready.info.warnings.extend(warnings);
+            (ready.info.tasks, ready.tasks) = (tasks.info(), tasks.with_binary_inputs());
+        }
+        ready.info.memory_bytes = memory_bytes;
+        ready.reopen = Some(session);
+        Ok(ready)
+    }
+
+    /// A version that takes its own tensors, one request at a time on each worker.
+    fn graphless(
+        &self,
+        version: ScannedVersion<'_>,
+        signature: &Signature,
+        session: &dyn Fn() -> Result<Box<dyn Session>, OpenError>,
+        provider: &str,
+    ) -> Result<ReadyVersion, String> {
+        let ScannedVersion { source, settings, graph, .. } = version;
+        settings.check(Some(signature)).map_err(|wrong| source.tell(&wrong))?;
+        let count = settings.instances.count.map_or(self.sessions.get(), |count| count as usize).max(1);
+        let sessions = (0..count).map(|_| session()).collect::<Result<_, _>>();
+        let decision = Decision { max_size: 1, finding: String::new() };
+        let rules = rules(settings, &decision);
+        let warnings = source.warnings().to_vec();
+        let info = info(settings, graph, &ValidationResult::default(), &decision, &rules, provider, warnings);
+        Ok(ReadyVersion {
+            sessions: sessions.map_err(|error| error.to_string())?,
+            elasticity: Elasticity::default(),
+            signature: signature.clone(),
+            settings: settings.clone(),
+            cache: ResponseCache::new(&settings.cache),
+            info,
+            tasks: Tasks::default().with_binary_inputs(),
+            sequences: None,
+            rules,
+            run_time: None,
+            options: Options::default(),
+            generator: None,
+            pipeline: None,
+            reopen: None,
+        })
+    }
+}
+
+/// Reads the steps of a pipeline's file.
+///
+/// # Errors
+/// With file and line.
+pub(crate) fn parse(source: &Source) -> Result<Pipeline, String> {
+    Pipeline::parse(source.text()).map_err(|PipelineError { line, message }| source.at(line, &message))
+}
+
+pub(super) fn definition(name: &str, version: ScannedVersion<'_>) -> Result<Arc<Definition>, String> {
+    let ScannedVersion { files, source, settings, graph, .. } = version;
+    Ok(Arc::new(Definition {
+        name: name.parse().map_err(|error| format!("{name:?} is no model name: {error}"))?,
+        pipeline: parse(source)?,
+        files: files.clone(),
+        source: source.clone(),
+        settings: settings.clone(),
+        scanned: graph.clone(),
+    }))
+}
+
+/// Validates and compiles a module.
+///
+/// # Errors
+/// The module or its section `[wasm]` is wrong.
+#[cfg(feature = "wasm")]
+pub(crate) fn compile(files: &Files, source: &Source) -> Result<Module, String> {
+    let opened = lineside_node_wasm::WasmModel::open(&files.model, source.text());
+    let model = opened.map_err(|error| match error.line {
+        Some(line) => source.at(line, &error.message),
+        None => error.message,
+    })?;
+    Ok(Module {
+        signature: model.signature().clone(),
+        memory_bytes: model.memory_bytes(),
+        session: Arc::new(move || Ok(model.session())),
+    })
+}
+
+#[cfg(not(feature = "wasm"))]
+pub(crate) fn compile(_files: &Files, _source: &Source) -> Result<Module, String> {
+    Err("it is a WebAssembly module, and this lineside was built without the feature `wasm`: use a release binary, or \
+         build with the default features"
+        .to_owned())
+}

@@ -1,0 +1,190 @@
+//! A pipeline as a model: its workers hold no session, and put each step into the queue of the step's own model.
+//!
+//! ```text
+//!   request ─> queue ─> worker: decode the image ─> `execution` ⇄ `step_queue` ─> the workers of each step's model
+//! ```
+//!
+//! A loaded pipeline holds the versions that it was bound to, so a request ends with the versions that it began with,
+//! whatever is loaded or removed meanwhile. When a step's model changes, the loader binds the pipeline again and replaces
+//! it, with its response cache.
+
+mod binding;
+mod execution;
+mod step_queue;
+
+use std::sync::Arc;
+
+use crossbeam_channel::{Receiver, Sender, bounded, never};
+use lineside_node_repository::Signature;
+use lineside_node_runtime::backend::{RunError, Session, Stopper};
+use lineside_node_tasks::{DecodedImage, Request, Tasks};
+use lineside_wire::{Fault, FaultCode, InferParams, ModelName, Parameters, Task, Tensor};
+use tokio::time::Instant;
+
+use self::execution::Execution;
+pub(crate) use self::{
+    binding::{Binding, Canary, Definition, NESTED, StepSerials, StepSource, StepVersions, step_error},
+    execution::PipelineInput,
+    step_queue::{StepOutput, StepQueue, StepReply, StepTerms},
+};
+use crate::{
+    cancellation::is_abandoned,
+    queue::Caller,
+    rollout::{Route, RunningRollout},
+    service::CALL_TIME_MAX,
+};
+
+/// A pipeline with the loaded models of its steps.
+pub(crate) struct BoundPipeline {
+    pub(crate) definition: Arc<Definition>,
+    /// With the versions that serve where none is named.
+    pub(crate) stable: Arc<Binding>,
+    /// One for each step model whose new version is in a rollout and fits.
+    pub(crate) canaries: Vec<Canary>,
+    /// The rollouts whose new version does not fit, and why.
+    pub(crate) misfits: Vec<(Arc<RunningRollout>, String)>,
+    /// What it was bound to, for each of the definition's models.
+    pub(crate) serials: Vec<StepSerials>,
+    pub(crate) queue: StepQueue,
+}
+
+/// What a worker needs of a pipeline's request besides its tensors.
+pub(crate) struct PipelineParams {
+    pub(crate) params: InferParams,
+    /// An earlier attempt failed, so this one is kept from new versions.
+    pub(crate) is_retry: bool,
+}
+
+impl BoundPipeline {
+    /// The tasks that it serves besides its own tensors.
+    pub(crate) fn tasks(&self) -> Vec<Task> {
+        self.stable.plan.takes_image().then_some(Task::Predict).into_iter().collect()
+    }
+
+    /// Checks a request. One of [`Task::Predict`] is the same as one with the pipeline's own tensors.
+    pub(crate) fn fit(
+        &self,
+        tasks: &Tasks,
+        params: &mut InferParams,
+        mut inputs: Vec<Tensor>,
+    ) -> Result<Request, Fault> {
+        let (name, signature) = (&self.definition.name, self.stable.plan.signature());
+        if let Some(task) = params.task.take() {
+            if !self.tasks().contains(&task) {
+                let takes: Vec<_> = signature.inputs.iter().map(|spec| spec.name.as_str()).collect();
+                let text = format!(
+                    "{name} is a pipeline and does not serve {}: send it {}",
+                    task.as_str(),
+                    takes.join(", ")
+                );
+                return Err(Fault::new(FaultCode::InvalidParams, text));
+            }
+            // Gateways name a file by its media type, which a camera may not have set.
+            for input in inputs.iter_mut().filter(|input| input.name == Task::DOCUMENT) {
+                Task::IMAGE.clone_into(&mut input.name);
+            }
+        }
+        tasks.fit(name, signature, params, inputs)
+    }
+
+    /// Runs a request, with the new version of a step's model where it is that one's turn.
+    pub(crate) fn run(
+        &self,
+        input: &PipelineInput<'_>,
+        is_retry: bool,
+        terms: StepTerms,
+        stop: &Receiver<()>,
+    ) -> Result<StepOutput, Fault> {
+        let run = |binding: &Binding, shadow: Option<&Binding>| {
+            Execution::new(binding, shadow, &self.queue, terms, stop).run(input)
+        };
+        let mut routes = self.canaries.iter().map(|canary| (canary, canary.rollout.route_step(is_retry)));
+        match routes.find(|(_, route)| *route != Route::Stable) {
+            None => run(&self.stable, None),
+            Some((canary, Route::Both)) => run(&self.stable, Some(&canary.binding)),
+            Some((canary, _)) => match run(&canary.binding, None) {
+                // As for a direct call: the new version is to blame only if the old one does better.
+                Err(fault) if !is_abandoned(&fault) => {
+                    run(&self.stable, None).inspect(|_| canary.rollout.step_failed(&fault))
+                }
+                outcome => outcome,
+            },
+        }
+    }
+}
+
+/// Wakes a worker that waits for steps, when nobody waits for its request any more.
+pub(crate) struct StopSignal {
+    sender: Sender<()>,
+    pub(crate) receiver: Receiver<()>,
+}
+
+impl StopSignal {
+    pub(crate) fn new() -> Self {
+        let (sender, receiver) = bounded(1);
+        Self { sender, receiver }
+    }
+}
+
+impl Stopper for StopSignal {
+    fn stop(&self) {
+        let _already_stopped = self.sender.try_send(());
+    }
+
+    fn reset(&self) {
+        let _not_stopped = self.receiver.try_recv();
+    }
+}
+
+/// A pipeline where a session is expected: in the place of each worker, and for its known answers.
+pub(crate) struct PipelineSession {
+    pub(crate) name: ModelName,
+    pub(crate) binding: Arc<Binding>,
+    pub(crate) queue: StepQueue,
+}
+
+impl Session for PipelineSession {
+    fn signature(&self) -> &Signature {
+        self.binding.plan.signature()
+    }
+
+    /// A worker replaces it with one that it listens to.
+    fn stopper(&self) -> Arc<dyn Stopper> {
+        Arc::new(StopSignal::new())
+    }
+
+    fn run(&mut self, inputs: &[Tensor], wanted: &[usize]) -> Result<Vec<Tensor>, RunError> {
+        let outputs = wanted.iter().map(|index| self.signature().outputs[*index].name.clone());
+        let params = bare_params(&self.name, outputs.collect());
+        let terms =
+            StepTerms { caller: Caller::default(), priority: 0, deadline: Instant::now() + CALL_TIME_MAX };
+        let run = || {
+            let input = PipelineInput { image: decode(&self.binding, inputs)?, inputs, params: &params };
+            Execution::new(&self.binding, None, &self.queue, terms, &never()).run(&input)
+        };
+        run().map(|output| output.tensors).map_err(|fault| RunError::Failed(fault.message))
+    }
+}
+
+/// The image of a request whose inputs fit the pipeline; `None` where it takes tensors.
+pub(crate) fn decode(binding: &Binding, inputs: &[Tensor]) -> Result<Option<Arc<DecodedImage>>, Fault> {
+    let Some(tensor) = inputs.first().filter(|_| binding.plan.takes_image()) else { return Ok(None) };
+    let invalid = |reason: String| Fault::new(FaultCode::InvalidParams, reason);
+    let files =
+        lineside_wire::bytes_elements(&tensor.bytes, 1).map_err(|error| invalid(error.to_string()))?;
+    let file = files.first().map(|file| tensor.bytes.slice_ref(file)).unwrap_or_default();
+    DecodedImage::decode(file).map(|image| Some(Arc::new(image))).map_err(invalid)
+}
+
+/// A request for these outputs, without task or parameters.
+fn bare_params(model: &ModelName, outputs: Vec<String>) -> InferParams {
+    InferParams {
+        model: model.clone(),
+        version: None,
+        inputs: Vec::new(),
+        outputs,
+        parameters: Parameters::new(),
+        task: None,
+        classification: Default::default(),
+    }
+}

@@ -1,0 +1,184 @@
+//! Drives one request through a pipeline: queues the steps that can start, and waits for their results.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crossbeam_channel::{Receiver, Sender, at, bounded, select};
+use lineside_mesh::Cancelled;
+use lineside_node_pipeline::{Call, Run, Work};
+use lineside_node_tasks::{DecodedImage, Request};
+use lineside_wire::{Executed, Fault, FaultCode, InferParams, Tensor};
+use tokio::time::Instant;
+
+use super::{Binding, StepOutput, StepQueue, StepReply, StepTerms, bare_params, binding::BoundStep};
+use crate::{cancellation::is_abandoned, elastic::SavedTime, model::Model, rollout::Side};
+
+/// A request that fits its pipeline.
+pub(crate) struct PipelineInput<'a> {
+    pub(crate) image: Option<Arc<DecodedImage>>,
+    pub(crate) inputs: &'a [Tensor],
+    pub(crate) params: &'a InferParams,
+}
+
+/// A step's index in its binding, and its result.
+type StepEnd = (usize, Result<StepOutput, Fault>);
+
+/// One pass through a pipeline. Dropped early, it cancels the steps that still wait or run.
+pub(super) struct Execution<'a> {
+    binding: &'a Binding,
+    /// The binding whose new version gets a copy of its steps.
+    shadow: Option<&'a Binding>,
+    copies: Vec<(&'a BoundStep, Request)>,
+    queue: &'a StepQueue,
+    terms: StepTerms,
+    stop: &'a Receiver<()>,
+    /// Not the caller's own flag: a failed step cancels the others, and the caller still wants to hear of it.
+    cancelled: Cancelled,
+    /// When each step in flight was queued.
+    in_flight: BTreeMap<usize, Instant>,
+    ends: (Sender<StepEnd>, Receiver<StepEnd>),
+}
+
+impl<'a> Execution<'a> {
+    pub(super) fn new(
+        binding: &'a Binding,
+        shadow: Option<&'a Binding>,
+        queue: &'a StepQueue,
+        terms: StepTerms,
+        stop: &'a Receiver<()>,
+    ) -> Self {
+        Self {
+            binding,
+            shadow,
+            copies: Vec::new(),
+            queue,
+            terms,
+            stop,
+            cancelled: Cancelled::default(),
+            in_flight: BTreeMap::new(),
+            // Each step ends at most once, so no worker ever finds this full.
+            ends: bounded(binding.steps.len()),
+        }
+    }
+
+    /// # Errors
+    /// The first fault of a step, with its name.
+    pub(super) fn run(mut self, input: &PipelineInput<'_>) -> Result<StepOutput, Fault> {
+        let begun = Instant::now();
+        let size = input.image.as_ref().map(|image| image.size());
+        let tensors = if size.is_some() { Vec::new() } else { input.inputs.to_vec() };
+        let mut run = Run::new(Arc::clone(&self.binding.plan), size, tensors, input.params)?;
+        let mut saved = SavedTime::default();
+        loop {
+            for call in run.ready()? {
+                self.start(call, input.image.as_ref())?;
+            }
+            if self.in_flight.is_empty() {
+                break;
+            }
+            let (index, outcome) = self.next_end()?;
+            let queued = self.in_flight.remove(&index).unwrap_or(begun);
+            let output = outcome.map_err(|fault| in_step(&self.binding.steps[index], fault))?;
+            saved.add(output.saved.estimate, output.saved.at_most);
+            run.complete(index, output.tensors, queued.elapsed())?;
+        }
+        let tensors = run.finish()?;
+        self.start_copies();
+        Ok(StepOutput { tensors, ran: begun.elapsed(), saved })
+    }
+
+    fn start(
+        &mut self,
+        Call { model: index, work }: Call,
+        image: Option<&Arc<DecodedImage>>,
+    ) -> Result<(), Fault> {
+        let step = &self.binding.steps[index];
+        let candidate = self.shadow.map(|shadow| &shadow.steps[index]);
+        let candidate = candidate.filter(|step| matches!(step.rollout, Some((_, Side::Candidate))));
+        self.copies
+            .extend(candidate.and_then(|step| Some((step, fit(&step.model, work.clone(), image).ok()?))));
+        let request = fit(&step.model, work, image).map_err(|fault| in_step(step, fault))?;
+        let (ends, rollout) = (self.ends.0.clone(), step.rollout.clone());
+        let reply = StepReply::new(self.cancelled.clone(), move |outcome| {
+            match (&rollout, &outcome) {
+                (Some((rollout, side)), Ok(output)) => rollout.step_answered(*side, output),
+                (Some((rollout, side)), Err(fault)) if is_abandoned(fault) => rollout.step_lost(*side),
+                _ => {}
+            }
+            // Fails only where the request has ended without this step.
+            drop(ends.try_send((index, outcome)));
+        });
+        self.in_flight.insert(index, Instant::now());
+        self.queue.submit(&step.model, request, self.terms, reply);
+        Ok(())
+    }
+
+    /// Gives the new version what the old one has just answered, so that a fault is the new one's own.
+    fn start_copies(&mut self) {
+        for (step, request) in self.copies.drain(..) {
+            // A copy never makes a request wait.
+            let is_idle = self.queue.queue.has_idle_slot() && step.model.lane.has_idle_session();
+            let Some((rollout, side)) = step.rollout.clone().filter(|_| is_idle) else { continue };
+            let reply = StepReply::new(Cancelled::default(), move |outcome| match outcome {
+                Ok(output) => rollout.step_answered(side, &output),
+                Err(fault) if is_abandoned(&fault) => rollout.step_lost(side),
+                Err(fault) => rollout.step_failed(&fault),
+            });
+            self.queue.submit(&step.model, request, self.terms, reply);
+        }
+    }
+
+    fn next_end(&self) -> Result<StepEnd, Fault> {
+        let deadline = self.terms.deadline;
+        let end = select! {
+            recv(self.ends.1) -> end => end.ok(),
+            recv(self.stop) -> _ => None,
+            recv(at(deadline.into_std())) -> _ => None,
+        };
+        end.ok_or_else(|| {
+            let fault = if deadline <= Instant::now() {
+                Fault::new(
+                    FaultCode::DeadlineExceededRunning,
+                    "the request timed out; the rest of it was not run",
+                )
+            } else {
+                Fault::new(FaultCode::Cancelled, "the caller cancelled the request")
+            };
+            match self.in_flight.keys().next() {
+                Some(index) => in_step(&self.binding.steps[*index], fault),
+                None => fault,
+            }
+        })
+    }
+}
+
+impl Drop for Execution<'_> {
+    fn drop(&mut self) {
+        if !self.in_flight.is_empty() {
+            self.cancelled.set();
+            self.queue.watch.look();
+        }
+    }
+}
+
+fn fit(model: &Model, work: Work, image: Option<&Arc<DecodedImage>>) -> Result<Request, Fault> {
+    let name = &model.id.name;
+    match (work, image) {
+        (Work::Regions(regions), Some(image)) => model.tasks.fit_regions(name, Arc::clone(image), regions),
+        (Work::Regions(_), None) => Err(Fault::new(FaultCode::Internal, "it has no image to run on")),
+        (Work::Tensors { inputs, outputs }, _) => {
+            model.tasks.fit(name, &model.signature, &bare_params(name, outputs), inputs)
+        }
+    }
+}
+
+/// A step's fault as the pipeline's. Steps have no side effects, so its code and `executed` tell failover what they would
+/// for a direct call: whether another node may repeat everything.
+fn in_step(step: &BoundStep, mut fault: Fault) -> Fault {
+    let (name, id) = (&step.name, &step.model.id);
+    fault.message = format!("step {name:?} ({} version {}): {}", id.name, id.version, fault.message);
+    // The step had not begun, but the pipeline had.
+    if fault.code == FaultCode::DeadlineExceeded {
+        (fault.code, fault.executed) = (FaultCode::DeadlineExceededRunning, Executed::Maybe);
+    }
+    fault
+}

@@ -1,0 +1,126 @@
+//! Puts a step into the queue of its model, and brings the result back.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use lineside_mesh::Cancelled;
+use lineside_node_tasks::Request;
+use lineside_wire::{Fault, FaultCode, InferResult, PayloadBuilder, RunReport, Tensor, split_pieces};
+use tokio::time::Instant;
+
+use crate::{
+    batcher::{RequestTraits, WaitingRequest},
+    cancellation::Canceller,
+    elastic::SavedTime,
+    in_process::Reply,
+    model::Model,
+    queue::{Caller, PlaceRequest, Queue},
+    service::{rows, shape},
+    worker::QueuedRequest,
+};
+
+/// The node's queue, as steps enter it.
+#[derive(Clone)]
+pub(crate) struct StepQueue {
+    pub(crate) queue: Arc<Queue>,
+    pub(crate) watch: Arc<Canceller>,
+}
+
+/// What every step inherits from the pipeline's request.
+#[derive(Clone, Copy)]
+pub(crate) struct StepTerms {
+    pub(crate) caller: Caller,
+    pub(crate) priority: u8,
+    pub(crate) deadline: Instant,
+}
+
+/// The result of a step, or of all steps.
+pub(crate) struct StepOutput {
+    pub(crate) tensors: Vec<Tensor>,
+    /// Without the time in a queue.
+    pub(crate) ran: Duration,
+    pub(crate) saved: SavedTime,
+}
+
+type OnEnd = Box<dyn FnOnce(Result<StepOutput, Fault>) + Send>;
+
+/// Where the result of a step goes. Dropped without one, it reports a fault.
+pub(crate) struct StepReply {
+    on_end: Option<OnEnd>,
+    pub(crate) cancelled: Cancelled,
+    pub(crate) saved: SavedTime,
+}
+
+impl StepQueue {
+    /// Queues a step. Only its deadline limits the wait: the pipeline's request was admitted for all its steps.
+    pub(super) fn submit(&self, model: &Model, request: Request, terms: StepTerms, reply: StepReply) {
+        let StepTerms { caller, priority, deadline } = terms;
+        let arrived = Instant::now();
+        let remaining = deadline.saturating_duration_since(arrived);
+        let place_request = PlaceRequest { remaining, patience: None, priority, caller };
+        let place = self.queue.admit_step(&model.lane, place_request, arrived);
+        let traits = RequestTraits {
+            rows: rows(&request),
+            shape: model.info.batching.as_ref().and_then(|batching| shape(&request, batching.max_size)),
+            priority,
+            arrived: arrived.into_std(),
+            deadline: deadline.into_std(),
+            sequence: None,
+        };
+        let reply = Reply::Step(Box::new(reply));
+        let job = QueuedRequest {
+            request,
+            step: None,
+            cache_key: None,
+            pipeline: None,
+            arrived,
+            deadline,
+            reply,
+            place,
+        };
+        match model.push_step(WaitingRequest { job, traits }) {
+            Ok(()) => self.watch.by(deadline),
+            Err(job) => {
+                let text = format!("{} lost its sessions; see the node's log", model.id.name);
+                job.reply.fail(&Fault::new(FaultCode::ModelUnavailable, text), None);
+            }
+        }
+    }
+}
+
+impl StepReply {
+    pub(super) fn new(
+        cancelled: Cancelled,
+        on_end: impl FnOnce(Result<StepOutput, Fault>) + Send + 'static,
+    ) -> Self {
+        Self { on_end: Some(Box::new(on_end)), cancelled, saved: SavedTime::default() }
+    }
+
+    pub(crate) fn answer(mut self, result: InferResult, report: &RunReport, payload: PayloadBuilder) {
+        let (ran, saved) = (Duration::from_micros(report.run_us), self.saved);
+        self.end(split_pieces(result.outputs, payload).map(|tensors| StepOutput { tensors, ran, saved }));
+    }
+
+    pub(crate) fn fail(mut self, fault: &Fault) {
+        self.end(Err(fault.clone()));
+    }
+
+    fn end(&mut self, outcome: Result<StepOutput, Fault>) {
+        if let Some(on_end) = self.on_end.take() {
+            on_end(outcome);
+        }
+    }
+}
+
+impl Drop for StepReply {
+    fn drop(&mut self) {
+        if self.on_end.is_some() {
+            self.end(Err(Fault::new(FaultCode::Internal, "it ended without a result; see the node's log")));
+        }
+    }
+}
+
+impl fmt::Debug for StepReply {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StepReply")
+    }
+}

@@ -1,0 +1,244 @@
+//! Pipelines of tensors, on an engine that does as the test says.
+
+use std::{fs, sync::Arc, time::Duration};
+
+use lineside_wire::{Executed, Fault, FaultCode, ModelState};
+use tokio::task::JoinSet;
+
+use super::{
+    floor::{Answer, Floor, PATIENCE, Request, config, eventually},
+    workshop::Workshop,
+};
+use crate::{ModelControl, NodeConfig};
+
+/// `cut`, then `weld`. Named so that it is looked at before both.
+const CHAIN: &str = r#"[[steps]]
+name = "first"
+model = "cut"
+inputs = { x = "input.x" }
+
+[[steps]]
+name = "second"
+model = "weld"
+inputs = { x = "first.y" }
+
+[outputs]
+y = "second.y"
+"#;
+
+fn chain(cut: &str, weld: &str) -> Workshop {
+    Workshop::with(&[("chain/model.toml", CHAIN), ("cut/1/model.onnx", cut), ("weld/1/model.onnx", weld)])
+}
+
+async fn floor(workshop: &Workshop, change: impl FnOnce(&mut NodeConfig)) -> Arc<Floor> {
+    let mut config = config(&workshop.models(), 2, 64);
+    change(&mut config);
+    let floor = Floor::with_engine(config, workshop.engine());
+    floor.ready().await;
+    Arc::new(floor)
+}
+
+fn watching(config: &mut NodeConfig) {
+    config.control = ModelControl::Watch { settle: Duration::from_millis(20) };
+}
+
+fn request() -> Request {
+    Request::of("chain").floats("x", &[2], &[1.0, 2.0])
+}
+
+fn send_all(floor: &Arc<Floor>, count: usize) -> JoinSet<Result<Answer, Fault>> {
+    let send = |_| {
+        let floor = Arc::clone(floor);
+        async move { floor.send(request()).await }
+    };
+    (0..count).map(send).collect()
+}
+
+/// Sends requests, none of which may fail, until a state is reached.
+async fn send_until(floor: &Arc<Floor>, is_reached: impl AsyncFn() -> bool) {
+    let send = async {
+        while !is_reached().await {
+            send_all(floor, 4).join_all().await.into_iter().for_each(|response| drop(response.unwrap()));
+        }
+    };
+    tokio::time::timeout(PATIENCE, send).await.expect("the state is reached");
+}
+
+/// Puts a version there whole: no look finds half of it.
+fn put_version(workshop: &Workshop, model: &str, version: u64, does: &str) {
+    workshop.put(&format!("{model}/.part/model.onnx"), does);
+    let model = workshop.models().join(model);
+    fs::rename(model.join(".part"), model.join(version.to_string())).unwrap();
+}
+
+fn ready_versions(floor: &Floor, model: &str) -> Vec<u64> {
+    let ready = floor.node.models().into_iter().filter(|info| info.state == ModelState::Ready);
+    ready.filter(|info| info.name.as_str() == model).map(|info| info.version.0).collect()
+}
+
+async fn successes(floor: &Floor, model: &str) -> u64 {
+    floor.statistics(Some(model)).await.unwrap().iter().map(|version| version.success.count).sum()
+}
+
+#[tokio::test]
+async fn each_step_runs_on_its_own_model_and_counts_there() {
+    let workshop = chain("echo", "echo");
+    let floor = floor(&workshop, |_| ()).await;
+    assert_eq!(floor.send(request()).await.unwrap().floats("y"), [1.0, 2.0]);
+    for model in ["chain", "cut", "weld"] {
+        assert_eq!(successes(&floor, model).await, 1, "{model}");
+    }
+    let fault = floor.send(Request::of("chain").image(b"no")).await.unwrap_err();
+    assert!(fault.message.contains("does not serve predict"), "{fault}");
+}
+
+#[tokio::test]
+async fn independent_steps_run_together_and_only_they_count_as_load() {
+    let workshop = chain("hold", "hold");
+    workshop.put("chain/model.toml", &(CHAIN.replace("first.y", "input.x") + "z = \"first.y\"\n"));
+    let floor = floor(&workshop, |_| ()).await;
+    let mut requests = send_all(&floor, 1);
+    eventually("both steps", || workshop.begun() == 2).await;
+    assert_eq!((floor.node.load().running, floor.node.load().queued), (2, 0));
+    workshop.release(2);
+    requests.join_next().await.unwrap().unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn admitted_requests_finish_on_a_full_and_draining_node() {
+    let workshop = chain("echo", "hold");
+    workshop.put("weld/model.toml", "[instances]\ncount = 1\n[queue]\nmax = 1\n");
+    let floor = floor(&workshop, |own| *own = config(&workshop.models(), 3, 1)).await;
+    let admitted = send_all(&floor, 3);
+    eventually("steps beyond both limits", || workshop.begun() == 4 && floor.node.load().queued == 2).await;
+    assert_eq!(floor.send(request()).await.unwrap_err().code, FaultCode::Busy);
+    floor.node.drain();
+    assert!(!floor.node.finished(Duration::ZERO).await);
+    workshop.release(3);
+    assert!(admitted.join_all().await.iter().all(Result::is_ok));
+    assert!(floor.node.finished(PATIENCE).await);
+}
+
+#[tokio::test]
+async fn a_failed_step_is_named_and_cancels_the_others() {
+    let workshop = chain("hold", "fail");
+    workshop.put("chain/model.toml", &(CHAIN.replace("first.y", "input.x") + "z = \"first.y\"\n"));
+    let floor = floor(&workshop, |_| ()).await;
+    let fault = floor.send(request()).await.unwrap_err();
+    assert_eq!((fault.code, fault.executed), (FaultCode::InferenceFailed, Executed::Yes));
+    assert!(fault.message.starts_with("step \"second\" (weld version 1): "), "{fault}");
+    assert!(floor.node.finished(PATIENCE).await);
+}
+
+#[tokio::test]
+async fn a_deadline_or_a_caller_that_leaves_stops_the_step() {
+    let workshop = chain("hold", "echo");
+    let floor = floor(&workshop, |_| ()).await;
+    let left = send_all(&floor, 1);
+    eventually("the first step", || workshop.begun() == 1).await;
+    drop(left);
+    assert!(floor.node.finished(PATIENCE).await);
+    let fault = floor.send(request().within(Duration::from_millis(300))).await.unwrap_err();
+    assert!(crate::cancellation::is_abandoned(&fault), "{fault}");
+    assert!(floor.node.finished(PATIENCE).await);
+    assert_eq!(successes(&floor, "weld").await, 0);
+}
+
+#[tokio::test]
+async fn it_serves_only_while_its_models_do_and_finishes_what_it_began() {
+    let workshop = Workshop::with(&[("chain/model.toml", CHAIN), ("cut/1/model.onnx", "hold")]);
+    let floor = floor(&workshop, watching).await;
+    let reason = floor.state("chain", 1).reason.unwrap();
+    assert!(reason.starts_with("chain/model.toml line 8: step \"second\" needs the model weld"), "{reason}");
+    put_version(&workshop, "weld", 1, "echo");
+    floor.until("chain", ModelState::Ready).await;
+
+    let mut begun = send_all(&floor, 1);
+    eventually("the first step", || workshop.begun() == 1).await;
+    fs::remove_dir_all(workshop.models().join("weld")).unwrap();
+    floor.until("chain", ModelState::Unavailable).await;
+    assert_eq!(floor.send(request()).await.unwrap_err().code, FaultCode::ModelUnavailable);
+    workshop.release(1);
+    assert_eq!(begun.join_next().await.unwrap().unwrap().unwrap().floats("y"), [1.0, 2.0]);
+}
+
+#[tokio::test]
+async fn a_new_version_of_a_step_loses_no_request_and_empties_the_cache() {
+    let workshop = chain("echo", "echo");
+    workshop.put("chain/model.toml", &format!("{CHAIN}[cache]\nbytes_max = 1000000\n"));
+    let floor = floor(&workshop, watching).await;
+    floor.send(request()).await.unwrap();
+    floor.send(request()).await.unwrap();
+    assert_eq!(successes(&floor, "weld").await, 1);
+    put_version(&workshop, "weld", 2, "echo");
+    send_until(&floor, async || ready_versions(&floor, "weld") == [2] && successes(&floor, "weld").await > 0)
+        .await;
+}
+
+#[tokio::test]
+async fn a_pinned_version_runs_the_step_and_no_other_request() {
+    for on_demand in [false, true] {
+        let workshop = chain("echo", "echo");
+        workshop.put("chain/model.toml", &CHAIN.replace("model = \"weld\"", "model = \"weld\"\nversion = 1"));
+        workshop.put("weld/2/model.onnx", "fail");
+        let floor = floor(&workshop, |config| config.on_demand = on_demand).await;
+        floor.send(request()).await.unwrap();
+        let fault = floor.send(Request::of("weld").floats("x", &[1], &[1.0])).await.unwrap_err();
+        assert_eq!(fault.code, FaultCode::InferenceFailed, "{fault}");
+    }
+}
+
+#[tokio::test]
+async fn explicit_control_loads_the_steps_with_the_pipeline_and_follows_orders() {
+    let workshop = chain("echo", "echo");
+    let load = Some(vec!["chain".parse().unwrap()]);
+    let floor = floor(&workshop, |config| config.control = ModelControl::Explicit { load }).await;
+    floor.send(request()).await.unwrap();
+    floor.unload("weld").await.unwrap();
+    let reason = floor.state("chain", 1).reason.unwrap();
+    assert!(reason.contains("unloaded on request") && !crate::is_by_order(&reason), "{reason}");
+    floor.load("weld").await.unwrap();
+    floor.send(request()).await.unwrap();
+}
+
+#[tokio::test]
+async fn on_demand_it_is_evicted_with_a_step_and_comes_back() {
+    // A file counts twice: there is room for the pipeline with its steps, or for the large model with less.
+    let workshop = chain("echo", "echo");
+    let large = "hold to open";
+    workshop.put("large/1/model.onnx", large);
+    workshop.put("large/1/weights", &" ".repeat(CHAIN.len() - large.len() + 6));
+    let memory_max = Some(2 * (CHAIN.len() as u64 + 8));
+    let floor = floor(&workshop, |config| (config.on_demand, config.memory_max) = (true, memory_max)).await;
+    floor.send(request()).await.unwrap();
+    workshop.release(2);
+    floor.send(Request::of("large").floats("x", &[1], &[1.0])).await.unwrap();
+    assert_eq!(floor.state("chain", 1).state, ModelState::Unavailable);
+    floor.send(request()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_canary_that_is_called_only_as_a_step_is_judged() {
+    let workshop = chain("echo", "echo");
+    workshop.put("weld/model.toml", "rollout = \"50% 1h, 100%\"");
+    let floor = floor(&workshop, watching).await;
+    put_version(&workshop, "weld", 2, "fail");
+    let reason = || floor.node.models().pop().filter(|info| info.version.0 == 2)?.reason;
+    send_until(&floor, async || reason().is_some_and(|reason| reason.starts_with("rolled back"))).await;
+    put_version(&workshop, "weld", 3, "echo");
+    let share = async || floor.statistics(Some("weld")).await.unwrap().get(1).map(|new| new.success.count);
+    send_until(&floor, async || share().await >= Some(5)).await;
+}
+
+#[tokio::test]
+async fn pipelines_do_not_nest() {
+    let workshop = chain("echo", "echo");
+    for (name, step) in [("a", "b"), ("b", "a"), ("own", "own"), ("outer", "chain")] {
+        workshop.put(&format!("{name}.toml"), &CHAIN.replace("weld", step));
+    }
+    let floor = floor(&workshop, |_| ()).await;
+    for name in ["a", "b", "own", "outer"] {
+        let reason = floor.state(name, 1).reason.unwrap();
+        assert!(reason.contains("line 8") && reason.contains("pipelines do not nest"), "{reason}");
+    }
+}

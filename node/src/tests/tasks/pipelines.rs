@@ -1,0 +1,88 @@
+//! Pipelines of images, on the real ONNX Runtime.
+
+use lineside_wire::{ModelState, Task, task_kind};
+use serde_json::json;
+use tempfile::TempDir;
+
+use super::{LAMP, floor, lamp, png, prediction, put, reason, refused};
+use crate::{
+    Opening, Outlook, examine_one,
+    tests::{floor::Request, onnx::library},
+};
+
+const PANEL: &str = r#"[[steps]]
+name = "lamps"
+model = "lamp"
+regions = { left = [0, 0, 8, 8], right = [8, 0, 16, 8] }
+
+[verdict]
+require = [{ step = "lamps", labels = ["red"], count = 0 }]
+"#;
+
+fn panel() -> TempDir {
+    let home = lamp(LAMP);
+    put(&home, "panel/model.toml", PANEL.as_bytes());
+    home
+}
+
+fn put_known_answer(home: &TempDir, verdict: &str) {
+    let known = json!({
+        "inputs": [{"name": "image", "file": "green.png"}],
+        "outputs": [{"name": "prediction", "data": {"verdict": verdict}}],
+    });
+    put(home, "panel/golden/green.png", &png(16, 8, [0, 255, 0]));
+    put(home, "panel/golden/green.json", known.to_string().as_bytes());
+}
+
+#[tokio::test]
+async fn it_gives_a_verdict_until_a_label_of_its_rules_is_gone() {
+    let home = panel();
+    let floor = floor(home.path()).await;
+    let info = floor.state("panel", 1);
+    assert_eq!(info.tasks, [Task::Predict], "{info:?}");
+    assert_eq!(info.engine.unwrap().tasks[0].kind, task_kind::PIPELINE);
+    let send = async |file: &[u8]| floor.send(Request::of("panel").image(file)).await;
+    assert_eq!(prediction(&send(&png(16, 8, [0, 255, 0])).await.unwrap())["verdict"], "OK");
+    assert_eq!(prediction(&send(&png(16, 8, [255, 0, 0])).await.unwrap())["verdict"], "NOK");
+    refused(&send(b"no image").await.unwrap_err(), "image");
+
+    put(&home, "lamp/model.toml", LAMP.replace("red\"", "amber\"").as_bytes());
+    floor.load("lamp").await.unwrap();
+    let reason = reason(&floor, "panel");
+    assert!(reason.starts_with("panel/model.toml line 7") && reason.contains("red"), "{reason}");
+}
+
+#[tokio::test]
+async fn a_canary_without_a_label_of_its_rules_is_rolled_back() {
+    let home = panel();
+    let floor = floor(home.path()).await;
+    let graph = std::fs::read(home.path().join("lamp/1/model.onnx")).unwrap();
+    put(&home, "lamp/2/model.onnx", &graph);
+    let settings = format!("rollout = \"50% 1h, 100%\"\n{}", LAMP.replace("red\"", "amber\""));
+    put(&home, "lamp/2/model.toml", settings.as_bytes());
+    floor.load("lamp").await.unwrap();
+    let reason = || floor.node.models().into_iter().find(|info| info.version.0 == 2)?.reason;
+    let is_named = || reason().is_some_and(|reason| reason.contains("does not fit the pipeline panel"));
+    crate::tests::floor::eventually("the rollback", is_named).await;
+    assert_eq!(floor.state("panel", 1).state, ModelState::Ready);
+}
+
+#[tokio::test]
+async fn known_answers_decide_on_a_node_and_in_a_check() {
+    let home = panel();
+    let opening = Opening { library: library(), trial: None };
+    let check =
+        |opening| examine_one(home.path(), "panel", opening).unwrap().models.remove(0).versions.remove(0);
+    put_known_answer(&home, "NOK");
+    let floor = floor(home.path()).await;
+    let wrong = r#"golden/green.json: the output "prediction" has "OK" at /verdict, and should have "NOK""#;
+    assert_eq!(reason(&floor, "panel"), wrong);
+    assert_eq!(check(Some(&opening)).reason.as_deref(), Some(wrong));
+    put_known_answer(&home, "OK");
+    floor.load("panel").await.unwrap();
+    assert_eq!(check(Some(&opening)).outlook, Outlook::Ready);
+
+    std::fs::remove_dir_all(home.path().join("lamp")).unwrap();
+    let reason = check(None).reason.unwrap();
+    assert!(reason.starts_with("panel/model.toml line 3: step \"lamps\" needs the model lamp"), "{reason}");
+}
