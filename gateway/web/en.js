@@ -162,6 +162,12 @@ const en = {
   anomalyScore: "Anomaly score",
   threshold: "Threshold",
   moreBoxes: "The list is truncated: more objects were found.",
+  steps: "Steps",
+  step: "Step",
+  duration: "Duration",
+  skipped: "skipped",
+  anomalous: "anomalous",
+  notAnomalous: "normal",
   textTruncated: "The text is too long: only its start was read.",
   yourText: "Your text",
   query: "Query",
@@ -221,6 +227,8 @@ const en = {
   ahead: (/** @type {number} */ n) => `${n} ahead`,
   missing: (/** @type {string} */ names) => `Offline, so not listed: ${names}`,
   noJobsHere: "This gateway accepts no jobs.",
+  brokerTrouble: "A watched folder or broker needs attention",
+  webhookTrouble: "Webhooks do not arrive",
 
   // Upstreams.
   upstreams: "Upstreams",

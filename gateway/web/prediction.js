@@ -2,39 +2,77 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
-import { digits, number, t } from "./words.js";
+import { digits, duration, number, t } from "./words.js";
+
+/**
+ * Regions and tiles have no score. `results` has a pipeline's later predictions for the box, by step.
+ * @typedef {{box: number[], label?: string, index: number, score?: number, polygons?: number[][][], keypoints?: number[][], rotated?: {corners: number[][]}, results?: Record<string, any>}} Box
+ */
 
 /** Values of a vector or tensor that are shown. */
 export const SHOWN_MAX = 16;
 
 /** @param {any} answer @param {...import("./dom.js").Child} more */
-export function prediction({ verdict, labels, boxes, entities, anomaly, embedding, truncated }, ...more) {
-  const found = boxes ?? entities;
+export function prediction({ verdict, reasons, labels, boxes, entities, anomaly, embedding, truncated, steps }, ...more) {
+  const found = boxes ? allBoxes(boxes).map((box) => ({ ...box, label: [box.label ?? box.index, ...laterLabels(box)].join(" → ") })) : entities;
+  const summaries = (steps ?? []).map((/** @type {any} */ step) => [step.name, summary(step.result ?? step)]).filter((/** @type {string[]} */ [, text]) => text);
   const things = found ?? labels ?? (anomaly && [{ label: t.anomalyScore, score: anomaly.score }, { label: t.threshold, score: anomaly.threshold }]);
   return h(
     "div",
     { class: "prediction", role: "status" },
     verdict && h("p", { class: `word ${toneOf(verdict)}` }, toneOf(verdict) && shape(toneOf(verdict)), verdict),
     more,
+    reasons?.map((/** @type {string} */ reason) => h("p", { class: "finding" }, reason)),
+    summaries.map((/** @type {string[]} */ [step, text]) => h("p", null, h("b", null, step), " ", text)),
     boxes?.length > 0 && h("p", null, t.found(boxes.length)),
-    (found ?? labels)?.length === 0 && h("p", null, t.nothingFound),
+    (found ?? labels)?.length === 0 && summaries.length === 0 && h("p", null, t.nothingFound),
     truncated && h("p", { class: "finding" }, boxes ? t.moreBoxes : t.textTruncated),
     things?.length > 0 && scores(things),
     embedding && h("p", { class: "values" }, embedding.slice(0, SHOWN_MAX).map(digits).join("  "), ` … ${t.numbers(number(embedding.length))}`),
+    steps && stepList(steps),
+  );
+}
+
+/** A pipeline's boxes, each followed by those that later steps found in it. @param {Box[]} boxes @returns {Box[]} */
+export const allBoxes = (boxes) => boxes.flatMap((box) => [box, ...Object.values(box.results ?? {}).flatMap((result) => allBoxes(result.boxes ?? []))]);
+
+/** What a pipeline's later steps say of a box. @param {Box} box */
+export const laterLabels = (box) => Object.values(box.results ?? {}).map(summary).filter(Boolean);
+
+/** One step's result in a few words; empty where it has only boxes or an embedding. @param {any} result @returns {string} */
+function summary({ labels, anomaly, outputs }) {
+  if (anomaly) return `${anomaly.anomalous ? t.anomalous : t.notAnomalous} ${digits(anomaly.score)}`;
+  if (labels?.length > 0) return `${labels[0].label ?? labels[0].index} ${digits(labels[0].score)}`;
+  return outputs?.map((/** @type {any} */ { name, data }) => `${name} [${data?.slice(0, SHOWN_MAX).join(", ") ?? ""}${data?.length <= SHOWN_MAX ? "" : " …"}]`).join(", ") ?? "";
+}
+
+/** @param {{name: string, model?: string, version?: string, state: string, time_ms?: number}[]} steps */
+function stepList(steps) {
+  return h(
+    "table",
+    { class: "list steps", "aria-label": t.steps },
+    h("thead", null, h("tr", null, ...[t.step, t.model, t.duration].map((title) => h("th", { scope: "col" }, title)))),
+    h(
+      "tbody",
+      null,
+      steps.map(({ name, model, version, state, time_ms = 0 }) =>
+        h("tr", null, h("td", null, name), h("td", null, model, version && h("small", null, `${t.version} ${version}`)), h("td", null, state === "skipped" ? t.skipped : duration(time_ms * 1000))),
+      ),
+    ),
   );
 }
 
 /** Which word means a good part is the model's own setting; these are the usual ones. @param {string} verdict */
 export const toneOf = (verdict) => (verdict === "OK" ? "good" : verdict === "NOK" ? "bad" : "");
 
-/** @param {{label?: string, index?: number, text?: string, score: number}[]} things */
+/** @param {{label?: string, index?: number, text?: string, score?: number}[]} things */
 export function scores(things) {
   return h(
     "ol",
     null,
     ...things.map(({ label, index, text, score }) => {
       const name = text === undefined ? (label ?? index) : `${text} (${label})`;
-      return h("li", null, h("span", null, name), h("meter", { min: 0, max: 1, value: Math.min(1, Math.max(0, score)), "aria-label": name }), h("span", null, digits(score)));
+      return h("li", null, h("span", null, name), score !== undefined && [h("meter", { min: 0, max: 1, value: Math.min(1, Math.max(0, score)), "aria-label": name }), h("span", null, digits(score))]);
     }),
   );
 }

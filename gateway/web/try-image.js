@@ -2,12 +2,10 @@
 
 import { h } from "./dom.js";
 import { changed } from "./live.js";
-import { prediction } from "./prediction.js";
+import { allBoxes, laterLabels, prediction, toneOf } from "./prediction.js";
 import { hasHeatmap } from "./tasks.js";
 import { dropArea, pathOf, post, run, tried } from "./trial.js";
 import { digits, t } from "./words.js";
-
-/** @typedef {{box: number[], label?: string, index: number, score: number, polygons?: number[][][], keypoints?: number[][], rotated?: {corners: number[][]}}} Box */
 
 /** Below this score a keypoint is taken to be hidden, and its position a guess. */
 const KEYPOINT_SCORE_MIN = 0.5;
@@ -35,8 +33,7 @@ function predict(model, file) {
 
 /** The boxes or the heat map, in the image's own pixels. */
 function overlay() {
-  /** @type {Box[]} */
-  const boxes = tried.answer?.boxes ?? [];
+  const boxes = allBoxes(tried.answer?.boxes ?? []);
   const image = document.querySelector("figure img");
   if (!(image instanceof HTMLImageElement) || image.naturalWidth === 0 || (boxes.length === 0 && !tried.heatmap)) return null;
   const { naturalWidth: width, naturalHeight: height } = image;
@@ -49,13 +46,19 @@ function overlay() {
   );
 }
 
-/** @param {Box} box @param {number} width @param {number} letter */
-function drawn({ box: [left, top, right, bottom], label, index, score, polygons = [], keypoints = [], rotated }, width, letter) {
+/** @param {import("./prediction.js").Box} box @param {number} width @param {number} letter */
+function drawn(box, width, letter) {
+  const { box: [left, top, right, bottom], label, index, score, polygons = [], keypoints = [], rotated, results = {} } = box;
+  const tones = Object.values(results).flatMap(({ verdict }) => (verdict ? toneOf(verdict) : []));
+  const tone = tones.includes("bad") ? "bad" : tones.length > 0 && tones.every(Boolean) && "good";
+  // In the right half a text ends with its box: it would leave the picture.
+  const side = { x: left > width / 2 ? right : left, "text-anchor": left > width / 2 && "end", "font-size": letter };
+  const first = Math.max(letter, top - letter / 3);
   return [
     ...polygons.map((points) => h("polygon", { class: "outline", points: points.join(" ") })),
-    rotated ? h("polygon", { points: rotated.corners.join(" ") }) : h("rect", { x: left, y: top, width: right - left, height: bottom - top }),
+    rotated ? h("polygon", { class: tone, points: rotated.corners.join(" ") }) : h("rect", { class: tone, x: left, y: top, width: right - left, height: bottom - top }),
     ...keypoints.filter(([, , seen = 1]) => seen >= KEYPOINT_SCORE_MIN).map(([cx, cy]) => h("circle", { cx, cy, r: letter / 5 })),
-    // In the right half it ends with its box: it would leave the picture.
-    h("text", { x: left > width / 2 ? right : left, "text-anchor": left > width / 2 && "end", y: Math.max(letter, top - letter / 3), "font-size": letter }, `${label ?? index} ${digits(score)}`),
+    h("text", { ...side, y: first }, label ?? index, score !== undefined && ` ${digits(score)}`),
+    ...laterLabels(box).map((text, line) => h("text", { ...side, y: first + (line + 1.2) * letter * 1.2 }, text)),
   ];
 }

@@ -9,7 +9,7 @@ export const OUT = join(ROOT, "target/page");
 const BINARY = process.env.LINESIDE ?? join(ROOT, "target/debug/lineside");
 
 const SERVED = [
-  ...["add", "embed", "surface-defects", "vibration-anomaly"].map((name) => `repository/${name}`),
+  ...["add", "embed", "part-finder", "surface-defects", "tray-inspection", "vibration-anomaly"].map((name) => `repository/${name}`),
   ...["anomaly", "entities", "marks", "reranker", "table-classes", "talk", "text-labels"].map((name) => `test/${name}`),
 ];
 

@@ -131,6 +131,41 @@ test("polygons, visible keypoints and rotated boxes are drawn, and a cut list sa
   await until("all shapes", async () => (await counts()).join() === "2,1,1");
 });
 
+test("a pipeline shows its boxes with their second labels, and its steps, also on a phone and in every language", async () => {
+  for (const [locale, width, version] of [["en", 1280, "Version 1"], ["de", 320, "Version 1"], ["zh-CN", 320, "版本 1"]]) {
+    const tab = await open(`${cluster.http("press")}/#models/tray-inspection`, { locale, viewport: { width, height: 900 } });
+    await tab.locator(".drop input").setInputFiles(join(ROOT, "models/samples/tray-inspection/scratched.png"));
+    await tab.locator(".prediction .word", { hasText: "NOK" }).waitFor();
+    await until("six boxes", async () => (await tab.locator("svg.boxes rect").count()) === 6);
+    const counts = [tab.locator("svg.boxes text", { hasText: /^ok / }), tab.locator("svg.boxes text", { hasText: /^scratch / }), tab.locator("svg.boxes rect.bad")];
+    assert.deepEqual(await Promise.all(counts.map((found) => found.count())), [5, 1, 1]);
+    const steps = await tab.locator(".steps tbody tr").allTextContents();
+    assert.match(steps.join("\n"), new RegExp(`^partspart-finder${version}[\\d.,]+ [µm]?s\nsurfacesurface-defects${version}[\\d.,]+ [µm]?s$`));
+    assert.ok(await tab.evaluate(() => document.documentElement.scrollWidth <= window.innerWidth), `${locale} scrolls sideways`);
+    await tab.screenshot({ path: join(OUT, "screenshots", `pipeline-${locale}.png`), fullPage: true });
+    await tab.context().close();
+  }
+});
+
+test("regions, nested boxes, whole-image results and skipped steps are shown, and their names stay text", async () => {
+  await go(page, "models/tray-inspection");
+  await page.getByRole("article", { name: "tray-inspection" }).locator(".drop").waitFor();
+  const name = "<img src=x onerror=alert(1)>";
+  const inner = { label: "bolt", index: 0, score: 0.9, box: [4, 4, 20, 20], results: { rust: { anomaly: { score: 0.75, anomalous: true } } } };
+  await predictOnce({
+    reasons: [name],
+    boxes: [{ label: "left", index: 0, box: [0, 0, 30, 30], results: { bolts: { boxes: [inner] }, kind: { labels: [{ label: name, score: 0.5 }] } } }],
+    steps: [{ name: "rule", state: "done", time_ms: 0, outputs: [{ name: "ok", data: [true] }] }, { name, model: name, version: "2", state: "skipped" }],
+  });
+  await chooseImage();
+  await until("both boxes", async () => (await page.locator("svg.boxes rect").count()) === 2);
+  assert.deepEqual(await page.locator("svg.boxes text").allTextContents(), ["left", `${name} 0.5`, "bolt 0.9", "anomalous 0.75"]);
+  const text = await page.locator(".prediction").innerText();
+  assert.match(text, /rule ok \[true\].*skipped/s);
+  assert.doesNotMatch(text, /NaN|undefined/);
+  assert.equal(await page.locator("main img").count(), 1, "the image and no other");
+});
+
 test("a text gets its labels", async () => {
   await go(page, "models/text-labels");
   await page.getByLabel("Your text").fill("the bearing is hot");
@@ -470,6 +505,35 @@ test("a gateway with a route shows its upstream, who answered, and when the upst
   } finally {
     hq.close();
     edge.close();
+  }
+});
+
+test("a skipped subfolder and a rejected webhook are shown with the jobs, in each language", async () => {
+  const receiver = createServer((_, response) => response.writeHead(404).end());
+  await new Promise((listening) => receiver.listen(0, "127.0.0.1", listening));
+  const plant = new Cluster(join(OUT, "jobs"));
+  try {
+    const [settings, folder] = ["lineside.toml", "camera"].map((name) => join(plant.home, name));
+    mkdirSync(join(folder, "monday"), { recursive: true });
+    writeFileSync(join(folder, "monday/part.json"), "{}");
+    const broker = `[[brokers]]\nname = "camera"\nkind = "folder"\nurl = "${folder}"\nmodel = "add"\n`;
+    writeFileSync(settings, `[jobs]\nwebhook_hosts = ["127.0.0.1"]\n${broker}`);
+    await plant.start("press", ["up", "--config", settings]);
+    const body = JSON.stringify({ model: "add", input: { a: [1], b: [2] }, webhook: `http://127.0.0.1:${receiver.address().port}/` });
+    await until("a job is accepted", async () => (await fetch(`${plant.http("press")}/v1/predictions`, { method: "POST", body })).ok);
+    for (const [locale, ofFolder, ofWebhook] of [
+      ["en-GB", /A watched folder.*camera/, /Webhooks do not arrive.*404/],
+      ["de-DE", /Ein überwachter Ordner.*camera/, /Webhooks kommen nicht an.*404/],
+      ["zh-CN", /监视文件夹.*camera/, /Webhook 未送达.*404/],
+    ]) {
+      const tab = await open(`${plant.http("press")}/#jobs`, { locale });
+      for (const text of [ofFolder, ofWebhook]) await tab.locator("main.jobs p", { hasText: text }).first().waitFor();
+      await shot(tab, `jobs-diagnostics-${locale}`);
+      await tab.context().close();
+    }
+  } finally {
+    plant.close();
+    receiver.close();
   }
 });
 
