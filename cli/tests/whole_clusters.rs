@@ -23,12 +23,15 @@ fn report(output: &Output) -> Value {
 }
 
 #[test]
-fn the_demo_overflows_to_a_second_site() {
+fn the_demo_runs_its_pipeline_and_overflows_to_a_second_site() {
     let output = lineside(&["demo", "--exit", "--seconds", "3", "--json"]);
     let report = report(&output);
     assert!(output.status.success(), "{report:#}\n{}", String::from_utf8_lossy(&output.stderr));
     let count = |source: &str| report["overflow"]["sources"][source].as_u64().expect(source);
     assert_eq!(report["overflow"]["requests"], count("edge") + count("hq/slow-add"), "{report:#}");
+    let trays = report["pipeline"]["trays"].as_array().unwrap();
+    let verdicts: Vec<_> = trays.iter().map(|tray| &tray["verdict"]).collect();
+    assert_eq!(verdicts, ["OK", "NOK", "NOK", "NOK"], "{report:#}");
 }
 
 #[test]
@@ -46,7 +49,7 @@ fn a_tortured_cluster_loses_nothing_and_does_nothing_twice() {
     assert!(100 < ledger["answers"].as_u64().unwrap(), "{report:#}");
     assert!(0 < report["jobs_copied"].as_u64().unwrap(), "{report:#}\n{stderr}");
     assert!(2 < ledger["faults"].as_u64().unwrap(), "{report:#}");
-    for kind in ["HTTP binary", "HTTP JSON", "JSON-RPC", "QUIC", "slow", "sequence"] {
+    for kind in ["HTTP binary", "HTTP JSON", "JSON-RPC", "QUIC", "slow", "sequence", "pipeline"] {
         assert!(
             ledger["kinds"][kind]["answers"].as_u64().is_some_and(|answers| 0 < answers),
             "{kind}: {report:#}"

@@ -73,7 +73,7 @@ pub struct Member {
 pub struct Model {
     /// Its name.
     pub name: &'static str,
-    /// Its file.
+    /// Its file; empty for a pipeline, which has only its settings.
     pub onnx: &'static [u8],
     /// Its `model.toml`, if it needs one.
     pub settings: Option<&'static str>,
@@ -133,8 +133,11 @@ impl Home {
     fn write_models(&self) -> std::io::Result<()> {
         for Model { name, onnx, settings, files } in self.plan.models {
             let directory = self.models().join(name);
-            fs::create_dir_all(directory.join("1"))?;
-            fs::write(directory.join("1/model.onnx"), onnx)?;
+            fs::create_dir_all(&directory)?;
+            if !onnx.is_empty() {
+                fs::create_dir_all(directory.join("1"))?;
+                fs::write(directory.join("1/model.onnx"), onnx)?;
+            }
             for (file, bytes) in *files {
                 fs::write(directory.join("1").join(file), bytes)?;
             }

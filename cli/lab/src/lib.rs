@@ -23,6 +23,7 @@ pub mod relay;
 mod stage;
 mod stop;
 pub mod torture;
+pub mod trays;
 mod usage;
 
 pub use cluster::{LocalCluster, Start, serving};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use lineside_client::Client;
 use lineside_wire::{Datatype, Executed, Tensor};
 use serde::Deserialize;
@@ -227,23 +227,29 @@ fn node(answer: &HttpAnswer) -> String {
     answer.header(header::NODE).unwrap_or_default().to_owned()
 }
 
+/// The body of an HTTP error.
+#[derive(Deserialize)]
+pub(crate) struct HttpFault {
+    pub(crate) code: String,
+    executed: Executed,
+    pub(crate) retryable: bool,
+}
+
+impl HttpFault {
+    pub(crate) fn of(answer: &HttpAnswer) -> anyhow::Result<Self> {
+        serde_json::from_slice(&answer.body)
+            .map_err(|_| anyhow!("{} without a code: {}", answer.status, answer.text()))
+    }
+}
+
 /// What an HTTP answer says.
 fn read_http(answer: &HttpAnswer, output: &str) -> anyhow::Result<ModelReply> {
-    #[derive(Deserialize)]
-    struct HttpError {
-        code: String,
-        executed: Executed,
-        retryable: bool,
-    }
-    let body = &answer.body;
     if answer.status == 200 {
-        let answered = serde_json::from_slice(body).context("the answer is not what was agreed")?;
+        let answered = serde_json::from_slice(&answer.body).context("the answer is not what was agreed")?;
         return told(answered, output, node(answer));
     }
-    match serde_json::from_slice(body) {
-        Ok(HttpError { code, executed, retryable }) => Ok(ModelReply::Fault { code, executed, retryable }),
-        Err(_) => bail!("{} without a code: {}", answer.status, answer.text()),
-    }
+    let HttpFault { code, executed, retryable } = HttpFault::of(answer)?;
+    Ok(ModelReply::Fault { code, executed, retryable })
 }
 
 /// What an answer of JSON-RPC says.

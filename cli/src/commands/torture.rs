@@ -54,8 +54,8 @@ const ENDS: &str = "\
 Starts four nodes and two gateways on this machine, each behind a network relay, sends them requests over HTTP, \
 JSON-RPC and QUIC, and injects up to two faults at a time: members are killed, paused, restarted or cordoned; links \
 are cut, lossy, slow or one-way; load triples; clients disconnect. Two nodes and a gateway always stay intact. \
-Meanwhile a language model generates text, jobs are replicated to three nodes, and model versions are pushed, removed \
-and rolled back. Every response is verified.
+Meanwhile a pipeline inspects images, a language model generates text, jobs are replicated to three nodes, and model \
+versions are pushed, removed and rolled back. Every response is verified.
 
 The report goes to stdout, progress to stderr. Exits with 1 if a request was lost, ran twice, got a wrong response or \
 failed with an unexpected error. The seed fixes the schedule, but not process timing.";

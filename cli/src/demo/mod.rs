@@ -4,6 +4,7 @@
 //!  demo ──starts──> press, weld, paint (nodes), gateway     formation: how they find each other
 //!    └─ load ──HTTP and QUIC──> gateway ──> nodes            schedule: when weld is killed and started again
 //!         └─> tally ──> report                             overflow: a second site answers what is too much
+//!                                                          pipeline: trays get their verdicts
 //! ```
 
 mod formation;
@@ -11,6 +12,7 @@ mod home;
 mod http;
 mod load;
 mod overflow;
+mod pipeline;
 mod report;
 mod samples;
 mod schedule;
@@ -36,6 +38,7 @@ use formation::Discovery;
 use home::{GATEWAY, NODES, PLAN};
 use load::Load;
 use overflow::Overflow;
+use pipeline::Inspections;
 use report::{Loss, Node, Places, Report};
 use schedule::Schedule;
 
@@ -117,6 +120,8 @@ async fn show(cluster: &mut LocalCluster, options: &Options, progress: &mut Prog
     let tally = load.finish().await;
     client.close().await;
     let mut report = report(cluster, options, discovery, loss, traffic, tally).await?;
+    progress.stage("sending trays to a pipeline, which detects, crops and classifies in one request");
+    report.pipeline = pipeline::run(http).await;
     progress.stage("sending more requests at once than the nodes accept: a second site takes the rest");
     report.overflow = overflow::run(http).await;
     if options.json {
@@ -207,7 +212,8 @@ async fn report(
     let places =
         Places { program, http, gateway, client: home.client(), logs: home.logs(), ends: options.exit };
     let nodes = NODES.into_iter().filter_map(node).collect();
-    Ok(Report { tally, members, nodes, discovery, loss, traffic, overflow: Overflow::default(), places })
+    let (overflow, pipeline) = (Overflow::default(), Inspections::default());
+    Ok(Report { tally, members, nodes, discovery, loss, traffic, overflow, pipeline, places })
 }
 
 /// Lets the cluster run until a signal; says when a member has ended, as one that is killed by hand.

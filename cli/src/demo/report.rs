@@ -15,6 +15,7 @@ use serde::Serialize;
 use super::{
     formation::Discovery,
     overflow::Overflow,
+    pipeline::Inspections,
     tally::{Protocol, Tally, Way},
 };
 use crate::output::{Table, percent, time_us};
@@ -32,6 +33,7 @@ pub(super) struct Report {
     /// How long there was traffic.
     pub(super) traffic: Duration,
     pub(super) overflow: Overflow,
+    pub(super) pipeline: Inspections,
     /// What to call.
     pub(super) places: Places,
 }
@@ -92,6 +94,7 @@ struct Object<'a> {
     gateway: SocketAddr,
     reasons: &'a [String],
     overflow: &'a Overflow,
+    pipeline: &'a Inspections,
 }
 
 #[derive(Serialize)]
@@ -117,7 +120,10 @@ struct Model {
 impl Report {
     /// Whether every request has the right answer.
     pub(super) fn is_clean(&self) -> bool {
-        self.tally.is_clean() && self.tally.answers() > 0 && self.overflow.is_clean()
+        self.tally.is_clean()
+            && self.tally.answers() > 0
+            && self.overflow.is_clean()
+            && self.pipeline.failures.is_empty()
     }
 
     pub(super) fn json(&self) -> serde_json::Value {
@@ -146,6 +152,7 @@ impl Report {
             gateway: self.places.gateway,
             reasons,
             overflow: &self.overflow,
+            pipeline: &self.pipeline,
         };
         serde_json::to_value(object).expect("numbers, texts and maps of them")
     }
@@ -265,7 +272,14 @@ impl fmt::Display for Report {
         let models = self.model_table();
         let nodes = self.node_table();
         let ways = self.way_table();
-        write!(f, "\n{models}\n{nodes}\n{ways}\n{}{}\n{}", self.verdict(), self.overflow, self.places)
+        write!(
+            f,
+            "\n{models}\n{nodes}\n{ways}\n{}\n{}{}\n{}",
+            self.pipeline,
+            self.verdict(),
+            self.overflow,
+            self.places
+        )
     }
 }
 
@@ -328,7 +342,7 @@ mod tests {
     use lineside_wire::testing::{list, model, row};
 
     use super::{
-        super::{samples, tally::Reply},
+        super::{pipeline::Inspection, samples, tally::Reply},
         *,
     };
 
@@ -359,6 +373,14 @@ mod tests {
             overflow: Overflow {
                 requests: 16,
                 sources: [("edge".to_owned(), 6), ("hq/slow-add".to_owned(), 10)].into(),
+                failures: Vec::new(),
+            },
+            pipeline: Inspections {
+                trays: vec![Inspection {
+                    file: "one.png",
+                    verdict: "NOK".into(),
+                    labels: vec!["dent".into(); 2],
+                }],
                 failures: Vec::new(),
             },
             places: Places {
@@ -405,6 +427,7 @@ mod tests {
             "requests 300, responses 300, correct 300, wrong 0, lost 0, failovers 1",
             "nothing was lost: weld was killed, was away for 2.0 s and responded again 2.1 s after its start",
             "overflow to a second site: 16 requests, 0 failed; by X-Lineside-Source: edge 6, hq/slow-add 10",
+            "  one.png         NOK  2 parts  dent dent\n",
             "It runs until Ctrl-C.",
             "curl http://127.0.0.1:8080/v2/models/add/infer -d '{",
             "'/opt/line side/lineside' members --identity /tmp/demo/camera --connect 127.0.0.1:7444",
@@ -434,6 +457,13 @@ mod tests {
         report.overflow.sources.remove("hq/slow-add");
         assert!(!report.is_clean() && report.to_string().contains("THE OVERFLOW FAILED"));
         assert_eq!(report.json()["overflow"]["sources"], serde_json::json!({"edge": 6}));
+    }
+
+    #[test]
+    fn a_wrong_verdict_of_the_pipeline_is_no_success() {
+        let mut report = report(true);
+        report.pipeline.failures.push("good.png is OK, not NOK".into());
+        assert!(!report.is_clean() && report.to_string().contains("THE PIPELINE FAILED"));
     }
 
     #[test]

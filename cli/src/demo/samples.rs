@@ -4,11 +4,11 @@
 //! the bearing really was: how good the model is.
 
 use bytes::Bytes;
-use lineside_lab::Model;
+use lineside_lab::{Model, trays};
 use serde::Deserialize;
 
 /// The picture classifier.
-pub(super) const SURFACE: &str = "surface-defects";
+pub(super) const SURFACE: &str = trays::CLASSIFIER.name;
 /// The vibration anomaly detector.
 pub(super) const VIBRATION: &str = "vibration-anomaly";
 
@@ -21,13 +21,10 @@ pub(super) const SLOW_ADD: Model = Model {
 };
 
 /// Every model that the demo serves.
-pub(super) const MODELS: [Model; 4] = [
-    Model {
-        name: SURFACE,
-        onnx: include_bytes!("../../../models/repository/surface-defects/1/model.onnx"),
-        settings: None,
-        files: &[],
-    },
+pub(super) const MODELS: [Model; 6] = [
+    trays::CLASSIFIER,
+    trays::DETECTOR,
+    trays::PIPELINE,
     Model {
         name: VIBRATION,
         onnx: include_bytes!("../../../models/repository/vibration-anomaly/1/model.onnx"),

@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 use crate::{
     LabError, LocalCluster, Member, Model, Plan, Programs, Progress, Stage, Start, broken_off,
-    error::OrFail as _, ledger::Sums, relay::Relay,
+    error::OrFail as _, ledger::Sums, relay::Relay, trays,
 };
 use breaker::Breaker;
 use load::Load;
@@ -77,6 +77,9 @@ const PLAN: Plan = Plan {
             settings: Some(include_str!("../../../../models/test/accumulate/model.toml")),
             files: &[],
         },
+        trays::DETECTOR,
+        trays::CLASSIFIER,
+        trays::PIPELINE,
         Model { name: load::PUSHED_MODEL, onnx: load::PUSHED_ONNX, settings: None, files: &[] },
         Model {
             name: load::TEXT_MODEL,
@@ -198,7 +201,7 @@ async fn torture(
     });
     let begun = Instant::now();
     progress.stage(format_args!(
-        "load: {} requests/s, sequences and texts, by HTTP, JSON-RPC and QUIC",
+        "load: {} requests/s with pipelines, sequences and texts, by HTTP, JSON-RPC and QUIC",
         options.rate
     ));
     let mut breaker = Breaker {

@@ -7,6 +7,7 @@
 //! is lost: there is no fourth way.
 
 mod jobs;
+mod pipelines;
 mod pure;
 mod texts;
 mod versions;
@@ -294,10 +295,7 @@ impl Shared {
                 Way::Rpc | Way::Quic => ask_rpc(&mut caller, question, deadline).await,
             };
             if told.is_ok() {
-                let mut idle = self.idle();
-                if idle.len() < IDLE_MAX * self.gateways.len() {
-                    idle.push((gateway, caller));
-                }
+                self.keep(gateway, caller);
             }
             told
         };
@@ -306,6 +304,14 @@ impl Shared {
 
     fn idle(&self) -> MutexGuard<'_, Vec<(usize, Http)>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps a connection for the next request.
+    fn keep(&self, gateway: usize, caller: Http) {
+        let mut idle = self.idle();
+        if idle.len() < IDLE_MAX * self.gateways.len() {
+            idle.push((gateway, caller));
+        }
     }
 
     fn caller(&self, gateway: usize) -> Http {

@@ -5,14 +5,16 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context as _;
 use tokio::time::{sleep, timeout};
 
-use super::{DEADLINE, GRACE, PUSHED_MODEL, Request, Shared, Way};
+use super::{DEADLINE, GRACE, PUSHED_MODEL, Request, Shared, Way, pipelines};
 use crate::{
     Http,
     ledger::Ended,
     question::{Input, ModelReply, Question, Values, ask_http},
     torture::tally::Promise,
+    trays::{TRAYS, Tray},
 };
 
 /// How long a caller over HTTP waits for one gateway before it asks the other one.
@@ -24,6 +26,8 @@ const ROUNDS: i64 = 1_000;
 const SLOW_ONE_IN: u64 = 50;
 /// One in so many goes to the model whose versions come and go.
 const PUSHED_ONE_IN: u64 = 9;
+/// One in so many is a tray for the pipeline. Odd, so that these take every way.
+const PIPELINE_ONE_IN: u64 = 31;
 
 /// How often a caller hangs up, while some do.
 const HANG_UP_EVERY: Duration = Duration::from_millis(50);
@@ -49,56 +53,80 @@ fn slow(a: [f32; 2], b: [f32; 2]) -> Question {
     question
 }
 
-/// A sum from its beginning to its end.
+/// What a request asks for.
+enum Work {
+    Sum { question: Question, sum: [f32; 2] },
+    Tray(&'static Tray),
+}
+
+impl Work {
+    /// The work of the request with this number, and its kind in the ledger.
+    fn of(number: u64, way: Way) -> (Self, &'static str) {
+        if number.is_multiple_of(PIPELINE_ONE_IN) {
+            // Each tray takes every way.
+            let turn = number / PIPELINE_ONE_IN / Way::ALL.len() as u64;
+            return (Self::Tray(&TRAYS[(turn % TRAYS.len() as u64) as usize]), "pipeline");
+        }
+        let (a, b, sum) = numbers(number);
+        let (question, kind) = if number.is_multiple_of(SLOW_ONE_IN) {
+            (slow(a, b), "slow")
+        } else if number.is_multiple_of(PUSHED_ONE_IN) {
+            (Question { model: PUSHED_MODEL, ..Question::sum(a, b) }, "pushed")
+        } else {
+            (Question::sum(a, b), way.as_str())
+        };
+        (Self::Sum { question, sum }, kind)
+    }
+}
+
+/// A request from its beginning to its end.
 pub(super) async fn ask(shared: Arc<Shared>, number: u64) {
-    let (a, b, sum) = numbers(number);
     let way = Way::ALL[(number % Way::ALL.len() as u64) as usize];
-    let (question, kind) = if number.is_multiple_of(SLOW_ONE_IN) {
-        (slow(a, b), "slow")
-    } else if number.is_multiple_of(PUSHED_ONE_IN) {
-        (Question { model: PUSHED_MODEL, ..Question::sum(a, b) }, "pushed")
-    } else {
-        (Question::sum(a, b), way.as_str())
-    };
-    // The sums of each of its versions are larger by that one's number.
-    let right = |version: Option<u64>| match version {
-        Some(version) if question.model == PUSHED_MODEL => sum.map(|sum| sum + version as f32),
-        Some(_) | None => sum,
-    };
+    let (work, kind) = Work::of(number, way);
     let mut request = Request::begin(&shared, kind, Promise::Pure);
     let mut gateway = (number / Way::ALL.len() as u64 % 2) as usize;
     let ended = loop {
         let left = request.left();
         // The library goes to another gateway by itself.
         let within = if way != Way::Quic && left > TRY_WITHIN { TRY_WITHIN } else { left + GRACE };
-        let asked = shared.ask(way, gateway, &question, left, within).await;
-        gateway = (gateway + 1) % shared.gateways.len();
-        let ended = match asked {
-            Ok(ModelReply::Answer { values, node, version }) if values == right(version) => {
-                break Ended::Answered { node: shared.name(&node) };
+        let attempt = match &work {
+            Work::Sum { question, sum } => {
+                let reply = shared.ask(way, gateway, question, left, within).await;
+                reply.map(|reply| check_sum(&shared, question, *sum, reply))
             }
-            Ok(ModelReply::Answer { values, node, version }) => {
-                let node = shared.name(&node);
-                let version = version.unwrap_or_default();
-                let model = question.model;
-                let what =
-                    format!("{a:?} + {b:?} is not {values:?}, as {model} version {version} on {node} says");
-                break Ended::Wrong { what };
+            Work::Tray(tray) => {
+                let inspected = Box::pin(pipelines::inspect(&shared, way, gateway, tray, left));
+                timeout(within, inspected).await.context("no answer in time").flatten()
             }
-            Ok(ModelReply::Fault { code, retryable, .. }) => {
-                let refused = Ended::Refused { code, retryable };
-                if !retryable {
-                    break refused;
-                }
-                refused
-            }
-            Err(error) => Ended::Lost { what: format!("{}: {error:#}", way.as_str()) },
         };
-        if !request.again().await {
+        gateway = (gateway + 1) % shared.gateways.len();
+        let ended =
+            attempt.unwrap_or_else(|error| Ended::Lost { what: format!("{}: {error:#}", way.as_str()) });
+        let may_retry = matches!(ended, Ended::Refused { retryable: true, .. } | Ended::Lost { .. });
+        if !may_retry || !request.again().await {
             break ended;
         }
     };
     request.end(ended);
+}
+
+fn check_sum(shared: &Shared, question: &Question, sum: [f32; 2], reply: ModelReply) -> Ended {
+    let Question { model, inputs, .. } = question;
+    match reply {
+        ModelReply::Answer { values, node, version } => {
+            let (node, version) = (shared.name(&node), version.unwrap_or_default());
+            // The sums of each of its versions are larger by that one's number.
+            let offset = if *model == PUSHED_MODEL { version as f32 } else { 0.0 };
+            if values == sum.map(|sum| sum + offset) {
+                return Ended::Answered { node };
+            }
+            let (a, b) = (&inputs[0].values, &inputs[1].values);
+            let what =
+                format!("{a:?} + {b:?} is not {values:?}, as {model} version {version} on {node} says");
+            Ended::Wrong { what }
+        }
+        ModelReply::Fault { code, retryable, .. } => Ended::Refused { code, retryable },
+    }
 }
 
 /// Callers that go away in the middle of what they asked for, while some do.
