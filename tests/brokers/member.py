@@ -9,8 +9,8 @@ from harness import Member, copy_models
 class BrokerMember(Member):
     """A member with these `[[brokers]]`."""
 
-    def __init__(self, home, brokers, name="press", models=("add", "color")):
-        super().__init__(home, name, models=copy_models(home / "models", models))
+    def __init__(self, home, brokers, name="press", models=("add", "color"), settings=None):
+        super().__init__(home, name, models=copy_models(home / "models", models), settings=settings)
         config = home / "lineside.toml"
         config.write_text("\n".join(["[node]", "sessions = 2", *map(table, brokers)]))
         self.arguments += ["--config", config]
@@ -32,6 +32,11 @@ class BrokerMember(Member):
     def broker(self, name):
         return next(broker for broker in self.brokers() if broker["name"] == name)
 
+    def wait_for_report(self, name, part):
+        """Waits until a broker's error or one of its warnings contains this text."""
+        reports = lambda broker: [broker["error"] or "", *broker.get("warnings", [])]
+        self.wait_until(lambda: any(part in report for report in reports(self.broker(name))))
+
     def wait_for_brokers(self):
         self.wait_until(lambda: all(broker["connected"] for broker in self.brokers()))
 
@@ -45,6 +50,21 @@ def add(a, b, **more):
     """A request for the sum of two numbers."""
     inputs = [{"name": name, "datatype": "FP32", "shape": [1], "data": [value]} for name, value in [("a", a), ("b", b)]]
     return json.dumps({"inputs": inputs, **more})
+
+
+def add_many(count, **more):
+    """A request of 2 bytes for each sum, whose response has 11."""
+    a, b = ({"name": "a", "shape": [count], "data": [0] * count}, {"name": "b", "shape": [1], "data": [0.12345679]})
+    return json.dumps({"inputs": [tensor | {"datatype": "FP32"} for tensor in (a, b)], **more}, separators=(",", ":"))
+
+
+def assert_replaced(member, answer, request_id):
+    """Checks the error that replaces a response above the broker's size limit."""
+    error = json.loads(answer)
+    assert (error["code"], error["id"]) == ("LIMIT_EXCEEDED", request_id), error
+    place = f"/v1/predictions/{error['job']}/output"
+    assert place in error["error"]
+    member.wait_until(lambda: any(place in warning for broker in member.brokers() for warning in broker["warnings"]))
 
 
 def sum_of(answer):

@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from member import BrokerMember, add, sum_of
-from servers import PROGRAMS
+from servers import PROGRAMS, USER, SecureKafka
 
 pytestmark = pytest.mark.skipif(not (PROGRAMS / "weed").exists(), reason="`run` gets it with micromamba, which is missing")
 
@@ -95,3 +95,26 @@ def test_whoever_sends_nonsense_is_told_and_holds_up_nobody(kafka, press):
         heard = press.wait_until(lambda: len(asker.heard) == 2 and asker.heard)
         assert heard["odd"][0] == b"400" and "error" in json.loads(heard["odd"][1])
         assert heard["good"][0] == b"200" and sum_of(heard["good"][1]) == 3
+
+
+def test_mistyped_reply_topics_hold_up_no_other_response(kafka, press):
+    with contextlib.closing(Asker(kafka, "careful")) as asker:
+        for number in range(40):
+            asker.ask(f"typo-{number}", add(number, 1), kafka_replyTopic=f"carefull-{number % 20}")
+            asker.ask(f"odd-{number}", "nonsense", kafka_replyTopic="carefull")
+        asker.ask("good", add(1, 2))
+        # The client would wait a minute for each of those topics, which is longer than this does.
+        press.wait_until(lambda: "good" in asker.heard)
+        press.wait_for_report("mes", "carefull")
+
+
+def test_the_client_certificate_group_and_sasl_mechanism_are_used(tmp_path):
+    with SecureKafka(tmp_path / "kafka") as server:
+        address = f"127.0.0.1:{server.tls_port}"
+        common = {"kind": "kafka", "model": "add", **server.tls}
+        grouped = common | {"name": "grouped", "url": f"kafkas://{address}", "group": "quality-gate"}
+        sasl = common | {"name": "sasl", "url": f"kafkas://{USER}@{address}", "sasl_mechanism": "scram-sha-256"}
+        with BrokerMember(tmp_path, [grouped, sasl | {"password_file": str(server.password_file)}]) as press:
+            press.wait_until(lambda: press.broker("grouped")["connected"])
+            press.wait_until(lambda: b"quality-gate" in server.received and b"SCRAM-SHA-256" in server.received)
+            assert b"SCRAM-SHA-512" not in server.received

@@ -6,7 +6,7 @@ import time
 
 import pytest
 import redis
-from member import BrokerMember, add, sum_of
+from member import BrokerMember, add, add_many, assert_replaced, sum_of
 from servers import PASSWORD, PROGRAMS, USER, Redis, Valkey
 
 REQUESTS = 1000
@@ -24,7 +24,7 @@ def press(server, tmp_path_factory):
     broker: dict = {"name": "mes", "kind": "redis", "url": f"redis://{USER}@127.0.0.1:{server.port}", "model": "add"}
     broker |= {"password_file": str(server.password_file)}
     secure = broker | {"name": "secure", "url": f"rediss://{USER}@127.0.0.1:{server.tls_port}/0", "stream": "secure"}
-    secure |= {"ca_file": str(server.certificate), "answers_max": 100}
+    secure |= server.tls | {"answers_max": 100}
     with BrokerMember(tmp_path_factory.mktemp("press"), [broker, secure]) as member:
         member.wait_for_brokers()
         yield member
@@ -112,8 +112,30 @@ def test_whoever_sends_nonsense_is_told_and_holds_up_nobody(server, press):
         assert [told[id][b"status"] for id in [b"odd", b"bare", b"good"]] == [b"400", b"400", b"200"]
         assert "error" in json.loads(told[b"odd"][b"body"])
         press.wait_until(lambda: press.broker("mes")["unwanted"] == 2)
+        press.wait_for_report("mes", "responses dropped: 2")
         # A server that lost everything has a new stream, and its group.
         plant.flushall()
         press.wait_until(lambda: plant.exists(STREAM))
         plant.xadd(STREAM, {"id": "later", "reply_to": "clumsy", "body": add(2, 2)})
         press.wait_until(lambda: b"later" in answers())
+
+
+def source(server, **more):
+    login = {"url": f"redis://{USER}@127.0.0.1:{server.port}", "password_file": str(server.password_file)}
+    return {"name": "mes", "kind": "redis", "model": "add", **login, **more}
+
+
+def test_a_response_above_the_size_limit_is_replaced(tmp_path):
+    server = Redis(tmp_path / "redis")
+    server.settings = ("proto-max-bulk-len 1mb",)
+    with server, BrokerMember(tmp_path, [source(server)]) as press, client(server) as plant:
+        plant.xadd(STREAM, {"body": add_many(110_000, id="part-7")})
+        ((_, answer),) = press.wait_until(lambda: plant.xrange(f"{STREAM}.results"))
+        assert_replaced(press, answer[b"body"], "part-7")
+
+
+def test_a_server_older_than_6_2_is_named_as_the_cause(tmp_path):
+    server = Redis(tmp_path / "redis")
+    server.settings = ('rename-command XAUTOCLAIM ""',)
+    with server, BrokerMember(tmp_path, [source(server)]) as press:
+        press.wait_for_report("mes", "Redis 6.2 or newer")

@@ -1,6 +1,7 @@
 """Sparkplug B with Mosquitto, and a host that reads and writes it with the code of Eclipse Tahu."""
 
 import json
+import re
 import threading
 import time
 
@@ -16,7 +17,7 @@ REBIRTH = "Node Control/Rebirth"
 
 @pytest.fixture(scope="module")
 def mosquitto(tmp_path_factory):
-    with Mosquitto(tmp_path_factory.mktemp("mosquitto")) as server:
+    with Mosquitto(tmp_path_factory.mktemp("mosquitto"), "log_type all") as server:
         yield server
 
 
@@ -80,6 +81,12 @@ class Host:
     def close(self):
         self.client.loop_stop()
         self.client.disconnect()
+
+
+def deliberate_deaths(mosquitto):
+    """How often the member has published NDEATH itself and then disconnected, and not left it to its last will."""
+    pattern = r"Received PUBLISH from (lineside-\S+) [^\n]*/NDEATH/.*?Received DISCONNECT from \1"
+    return len(re.findall(pattern, mosquitto.log_file.read_text(), re.DOTALL))
 
 
 def test_a_scada_system_sees_a_member_live_and_die(mosquitto, tmp_path):
@@ -146,6 +153,7 @@ def test_a_scada_system_sees_a_member_live_and_die(mosquitto, tmp_path):
         host.heard.clear()
         host.state(online=False)
         press.wait_until(lambda: host.heard == ["NDEATH"])
+        press.wait_until(lambda: deliberate_deaths(mosquitto) == 1)
         host.state(online=True)
         press.wait_until(lambda: host.heard == ["NDEATH", *births])
         assert (host.tags["bdSeq"], press.stored()) == (1, stored)
@@ -153,5 +161,6 @@ def test_a_scada_system_sees_a_member_live_and_die(mosquitto, tmp_path):
         host.write("NBIRTH/press", "bdSeq", MetricDataType.Int64, 0, seq=0)
         press.wait_until(lambda: "name of its own" in (press.broker("line")["error"] or ""))
     press.wait_until(lambda: host.heard == ["NDEATH", *births, "NBIRTH", "NDEATH"])
+    press.wait_until(lambda: deliberate_deaths(mosquitto) == 2)
     assert host.out_of_order == []
     host.close()

@@ -20,6 +20,10 @@ pub struct BrokerConfig {
     pub password_file: Option<PathBuf>,
     /// The file with the authorities that a connection with TLS trusts; `None` is that of the system.
     pub ca_file: Option<PathBuf>,
+    /// The file with the certificate chain that this member presents to the broker (PEM).
+    pub cert_file: Option<PathBuf>,
+    /// The file with that certificate's private key (PEM).
+    pub key_file: Option<PathBuf>,
     /// What the topics of MQTT begin with, and the one of Kafka; `None` is `lineside/models/MODEL` and `lineside.MODEL`.
     pub topic: Option<String>,
     /// Whether the members that have the same topic divide its messages among themselves.
@@ -32,12 +36,18 @@ pub struct BrokerConfig {
     pub queue: Option<String>,
     /// The stream of Redis; `None` is `lineside.MODEL`.
     pub stream: Option<String>,
+    /// The consumer group of Kafka and Redis; `None` is `lineside.MODEL`.
+    pub group: Option<String>,
+    /// How the user of Kafka authenticates.
+    pub sasl_mechanism: SaslMechanism,
     /// How many answers a stream of Redis keeps at most.
     pub answers_max: u32,
     /// What becomes of the files of a folder that are done.
     pub finished: Finished,
     /// How long a file must stand still to be complete.
     pub settle: Duration,
+    /// Whether the files in a folder's subfolders are taken, too.
+    pub recursive: bool,
 }
 
 /// What brings requests.
@@ -91,6 +101,19 @@ pub enum Finished {
     Move,
 }
 
+/// How a user of Kafka authenticates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SaslMechanism {
+    /// The safest that the server offers; PLAIN over TLS only.
+    Auto,
+    /// SCRAM-SHA-512.
+    ScramSha512,
+    /// SCRAM-SHA-256.
+    ScramSha256,
+    /// PLAIN, which sends the password itself.
+    Plain,
+}
+
 impl Default for BrokerConfig {
     fn default() -> Self {
         Self {
@@ -100,15 +123,20 @@ impl Default for BrokerConfig {
             model: String::new(),
             password_file: None,
             ca_file: None,
+            cert_file: None,
+            key_file: None,
             topic: None,
             shared: true,
             sparkplug: None,
             sparkplug_host: None,
             queue: None,
             stream: None,
+            group: None,
+            sasl_mechanism: SaslMechanism::Auto,
             answers_max: 10_000,
             finished: Finished::Keep,
             settle: Duration::from_secs(2),
+            recursive: false,
         }
     }
 }
@@ -119,9 +147,7 @@ impl BrokerConfig {
     /// # Errors
     /// What is wrong, for people.
     pub fn check(&self) -> Result<(), String> {
-        if self.sparkplug.is_some() && !matches!(self.kind, Kind::Mqtt | Kind::Mqtt3) {
-            return Err("sparkplug is for MQTT".to_owned());
-        }
+        self.check_applicable()?;
         if self.sparkplug_host.is_some() && self.sparkplug.is_none() {
             return Err("sparkplug_host needs a group in sparkplug".to_owned());
         }
@@ -153,6 +179,34 @@ impl BrokerConfig {
         }
     }
 
+    /// Rejects settings that would have no effect.
+    fn check_applicable(&self) -> Result<(), String> {
+        let is = |kinds: &[Kind]| kinds.contains(&self.kind);
+        let has_tls =
+            ["mqtts://", "amqps://", "rediss://", "kafkas://"].iter().any(|tls| self.url.starts_with(tls));
+        let wrong = if self.sparkplug.is_some() && !is(&[Kind::Mqtt, Kind::Mqtt3]) {
+            "sparkplug is for MQTT"
+        } else if self.recursive && !is(&[Kind::Folder]) {
+            "recursive is for folders"
+        } else if self.group.is_some() && !is(&[Kind::Kafka, Kind::Redis]) {
+            "group is for Kafka and Redis"
+        } else if self.sasl_mechanism != SaslMechanism::Auto && !is(&[Kind::Kafka]) {
+            "sasl_mechanism is for Kafka"
+        } else if self.cert_file.is_some() != self.key_file.is_some() {
+            "a client certificate needs both cert_file and key_file, which may name the same file"
+        } else if self.cert_file.is_some() && !has_tls {
+            "cert_file needs a url with TLS: mqtts://, amqps://, rediss:// or kafkas://"
+        } else {
+            return Ok(());
+        };
+        Err(wrong.to_owned())
+    }
+
+    /// The consumer group. By default each model has its own: several can have the same requests.
+    pub(crate) fn consumer_group(&self) -> String {
+        self.group.clone().unwrap_or_else(|| format!("lineside.{}", self.model))
+    }
+
     /// The directory of a folder.
     pub(crate) fn directory(&self) -> &Path {
         Path::new(&self.url)
@@ -162,6 +216,27 @@ impl BrokerConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_setting_without_effect_is_rejected_by_name() {
+        let of = |kind, url: &str| BrokerConfig { kind, url: url.to_owned(), ..BrokerConfig::default() };
+        let (redis, file) = (of(Kind::Redis, "redis://a.lan"), Some(PathBuf::from("/a.pem")));
+        let with_certificate =
+            |config| BrokerConfig { cert_file: file.clone(), key_file: file.clone(), ..config };
+        assert_eq!(with_certificate(of(Kind::Redis, "rediss://a.lan")).check(), Ok(()));
+        let plain = |config| BrokerConfig { sasl_mechanism: SaslMechanism::Plain, ..config };
+        for (config, part) in [
+            (with_certificate(redis.clone()), "with TLS"),
+            (BrokerConfig { key_file: file.clone(), ..redis.clone() }, "both cert_file and key_file"),
+            (BrokerConfig { recursive: true, ..redis.clone() }, "recursive"),
+            (BrokerConfig { group: Some("a".to_owned()), ..of(Kind::Mqtt, "mqtt://a.lan") }, "group"),
+            (plain(redis), "sasl_mechanism is for Kafka"),
+            (plain(of(Kind::Kafka, "kafka://a.lan")), "needs a user"),
+        ] {
+            let why = config.check().unwrap_err();
+            assert!(why.contains(part), "{why}");
+        }
+    }
 
     #[test]
     fn sparkplug_is_shown_by_mqtt_and_in_a_group() {

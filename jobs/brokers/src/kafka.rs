@@ -9,13 +9,17 @@
 
 mod login;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use krafka::{
-    ConsumerRecord, Kafka as Cluster, KrafkaError, Record,
+    ConsumerRecord, Kafka as Cluster, KrafkaError, Record, TopicInfo,
     admin::{CreateTopicsOptions, NewTopic},
-    consumer::{AutoOffsetReset, Consumer, OffsetAndMetadata, TopicPartition},
+    consumer::{AutoOffsetReset, Consumer, IsolationLevel, OffsetAndMetadata, TopicPartition},
     error::ErrorCode,
     producer::Producer,
 };
@@ -23,16 +27,15 @@ use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc::{self, Receiver, Sender},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
-    BrokerConfig, Member,
+    BrokerConfig, Member, SaslMechanism,
     hex::{from_hex, to_hex},
     request::Content,
     session::{
-        ANSWER_BYTES_SURE, Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX,
-        Message, Verdict,
+        Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message, Verdict,
     },
 };
 
@@ -59,9 +62,15 @@ const AGAIN: Duration = Duration::from_secs(1);
 /// After so long without a word, a member's partitions are another's.
 const SESSION: Duration = Duration::from_secs(15);
 
+/// How long a reply topic that was missing is not asked for again: the client spaces such requests by up to a second.
+const MISSING_FOR: Duration = Duration::from_secs(2);
+
 /// A connection to a cluster.
 pub(crate) struct Kafka {
     producer: Producer,
+    consumer: Arc<Consumer>,
+    /// Reply topics that were missing, and when: at most those that were asked for within [`MISSING_FOR`].
+    missing: Mutex<HashMap<String, Instant>>,
     /// Partitions and offsets of requests that are stored.
     stored: Sender<(i32, i64)>,
     requests: String,
@@ -73,12 +82,12 @@ pub(crate) async fn connect(config: &BrokerConfig, member: &Member) -> Result<Co
     let begin = async {
         let cluster = login::connect(config).await?;
         make(&cluster, [topic.clone(), results(&topic)]).await;
-        // Each model has a group: several can have the same requests. By the id, a member that comes back soon has its
-        // partitions again, and no other has to let go of its own.
+        // By the id, a member that comes back soon has its partitions again, and no other has to let go of its own.
         let id = format!("{}-{}", member.id, config.name);
-        let group = format!("lineside.{}", config.model);
         let consumer = cluster
-            .consumer(group)
+            .consumer(config.consumer_group())
+            // A request in an aborted transaction was never made.
+            .isolation_level(IsolationLevel::ReadCommitted)
             .group_instance_id(id)
             .session_timeout(SESSION)
             .auto_offset_reset(AutoOffsetReset::Earliest)
@@ -98,20 +107,28 @@ pub(crate) async fn connect(config: &BrokerConfig, member: &Member) -> Result<Co
     let mut reader = JoinSet::new();
     reader.spawn(read(Arc::clone(&consumer), topic.clone(), found));
     reader.spawn(commit(Arc::clone(&consumer), topic.clone(), done));
-    reader.spawn(watch(consumer, topic.clone()));
-    Ok(Connection { link: Kafka { producer, stored, requests: topic }, messages, reader })
+    reader.spawn(watch(Arc::clone(&consumer), topic.clone()));
+    let link = Kafka { producer, consumer, missing: Mutex::default(), stored, requests: topic };
+    Ok(Connection { link, messages, reader })
 }
 
 /// Checks what is set.
 pub(crate) fn check(config: &BrokerConfig) -> Result<(), String> {
-    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
     let topic = topic(config);
     if topic.len() > TOPIC_BYTES_MAX || !topic.bytes().all(is_legal) {
         return Err(format!(
             "a topic of Kafka has at most {TOPIC_BYTES_MAX} letters, digits, '.', '_' and '-', unlike {topic:?}"
         ));
     }
-    login::servers(&config.url).map(drop)
+    let has_user = login::servers(&config.url)?.first().is_some_and(|server| server.user.is_some());
+    if config.sasl_mechanism != SaslMechanism::Auto && !has_user {
+        return Err("sasl_mechanism needs a user in url, as in kafkas://line-4@broker.lan".to_owned());
+    }
+    Ok(())
+}
+
+fn is_legal(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-')
 }
 
 fn topic(config: &BrokerConfig) -> String {
@@ -241,6 +258,27 @@ impl Address {
     }
 }
 
+impl Kafka {
+    /// Whether the topic and the partition are there. The producer would wait a minute for them to appear.
+    async fn has(&self, address: &Address) -> Result<bool, KrafkaError> {
+        if self.missing().get(&address.topic).is_some_and(|since| since.elapsed() < MISSING_FOR) {
+            return Ok(false);
+        }
+        let told = self.consumer.fetch_metadata(Some(&address.topic)).await?;
+        let partitions = told.topics.first().map_or(0, TopicInfo::partition_count);
+        if partitions == 0 {
+            let mut missing = self.missing();
+            missing.retain(|_, since| since.elapsed() < MISSING_FOR);
+            missing.insert(address.topic.clone(), Instant::now());
+        }
+        Ok(usize::try_from(address.partition.unwrap_or(0)).is_ok_and(|partition| partition < partitions))
+    }
+
+    fn missing(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
+        self.missing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 impl Link for Kafka {
     type Receipt = (i32, i64);
 
@@ -257,13 +295,18 @@ impl Link for Kafka {
         if address.topic == self.requests {
             return Ok(Delivery::Impossible("the response would go to the request topic".to_owned()));
         }
-        let whole = answer.clone().up_to(MESSAGE_BYTES_MAX);
-        let mut sent = self.producer.send(address.record(&whole)).await;
-        if let Err(KrafkaError::Broker { code: ErrorCode::MessageTooLarge, .. }) = &sent {
-            // A cluster does not say how much it takes, and each topic may take less.
-            sent = self.producer.send(address.record(&whole.up_to(ANSWER_BYTES_SURE))).await;
+        if address.topic.is_empty() || !address.topic.bytes().all(is_legal) {
+            return Ok(Delivery::Impossible("that is not a valid topic name".to_owned()));
         }
-        match sent {
+        if answer.body.len() > MESSAGE_BYTES_MAX {
+            return Ok(Delivery::TooLarge);
+        }
+        match self.has(&address).await {
+            Ok(true) => {}
+            Ok(false) => return Ok(Delivery::Nobody),
+            Err(error) => return refused(&error),
+        }
+        match self.producer.send(address.record(answer)).await {
             Ok(_) => Ok(Delivery::Confirmed),
             Err(error) => refused(&error),
         }
@@ -279,46 +322,14 @@ fn refused(error: &KrafkaError) -> Result<Delivery, Lost> {
             code: ErrorCode::TopicAuthorizationFailed | ErrorCode::InvalidTopic, ..
         }
         | KrafkaError::Config { .. } => Ok(Delivery::Impossible(error.to_string())),
+        // A cluster does not say how much it takes, and each topic may take less.
+        KrafkaError::Broker { code: ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge, .. } => {
+            Ok(Delivery::TooLarge)
+        }
         _ if error.is_retriable() || error.is_fatal() => Err(lost(error)),
         _ => Ok(Delivery::Later(error.to_string())),
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn asked(headers: &[(&str, &[u8])]) -> Message<(i32, i64)> {
-        let mut record =
-            ConsumerRecord::new("line-4", 2, 17, Some(Bytes::from("press")), Some(Bytes::from("{}")));
-        record.headers = headers
-            .iter()
-            .map(|(name, value)| ((*name).to_owned(), Some(Bytes::copy_from_slice(value))))
-            .collect();
-        message(record, "line-4")
-    }
-
-    #[test]
-    fn a_request_of_spring_is_answered_as_spring_expects() {
-        let answer = Answer { job: None, status: 200, body: Bytes::from("3") };
-        let reply = |message: &Message<_>| {
-            let address: Address = serde_json::from_str(message.reply_to.as_ref().unwrap()).unwrap();
-            address.record(&answer)
-        };
-        let spring =
-            [(REPLY_TOPIC, &b"mes"[..]), (CORRELATION, b"\x00\xff"), (REPLY_PARTITION, &[0, 0, 0, 3])];
-        let message = asked(&spring);
-        let record = reply(&message);
-        assert_eq!(
-            (&*record.topic, record.partition, record.key.as_deref()),
-            ("mes", Some(3), Some(&b"press"[..]))
-        );
-        let correlation = (CORRELATION.to_owned(), Some(Bytes::from_static(b"\x00\xff")));
-        assert!(record.headers.contains(&correlation), "{record:?}");
-        assert_eq!(message.id.as_deref(), Some(&b"\x00\xff"[..]));
-
-        let plain = asked(&[(REPLY_PARTITION, &[0, 0, 0, 3])]);
-        assert_eq!((&*reply(&plain).topic, reply(&plain).partition), ("line-4.results", None));
-        assert_eq!((plain.id.as_deref(), plain.receipt), (Some(&b"2/17"[..]), (2, 17)));
-    }
-}
+mod tests;

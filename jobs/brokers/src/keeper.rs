@@ -2,15 +2,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use lineside_jobs::{JobStore, Owner};
 use lineside_wire::NodeId;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     BrokerConfig, BrokerStatus, Kind, folder,
-    session::{self, Connection, Desk, Link, Lost},
+    session::{self, Connection, Desk, Link, Lost, SizeLimit},
     standing::Standing,
 };
 
@@ -20,12 +20,27 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 /// The longest: so soon a broker is noticed that was gone for an hour.
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 
+/// How long a member that stops waits for its last messages to reach their brokers.
+const CLOSE_WITHIN: Duration = Duration::from_secs(2);
+
+/// What the ways need to know of the cluster's models.
+pub trait Models: Sync {
+    /// Whether the model may take plain text or a table.
+    fn takes_text(&self, model: &str) -> bool;
+
+    /// The version that serves a request without one, as responses name it in `model_version`; `None` while unknown.
+    fn version(&self, model: &str) -> Option<String>;
+}
+
 /// The ways in and out of one member.
 #[derive(Debug)]
 pub struct Brokers {
-    all: Vec<(BrokerConfig, Standing)>,
+    all: Vec<(BrokerConfig, Arc<Standing>)>,
     member: Member,
     bytes_max: usize,
+    /// Cancelled by [`Self::close`], and once the last messages are sent.
+    closing: CancellationToken,
+    closed: CancellationToken,
 }
 
 /// As what brokers know this member.
@@ -41,8 +56,8 @@ impl Brokers {
     /// Those of the settings. `bytes_max` is the longest message that becomes a job.
     #[must_use]
     pub fn new(configs: Vec<BrokerConfig>, member: Member, bytes_max: usize) -> Self {
-        let all = configs.into_iter().map(|config| (config, Standing::default())).collect();
-        Self { all, member, bytes_max }
+        let all = configs.into_iter().map(|config| (config, Arc::default())).collect();
+        Self { all, member, bytes_max, closing: CancellationToken::new(), closed: CancellationToken::new() }
     }
 
     /// How it stands with each.
@@ -52,13 +67,7 @@ impl Brokers {
     }
 
     /// Carries messages and answers until it is dropped, which loses none. From `leaving` on, no further message is taken.
-    /// `takes_text` says whether the model of this name may take plain text or a table.
-    pub async fn run(
-        &self,
-        store: &Arc<dyn JobStore>,
-        takes_text: &(dyn Fn(&str) -> bool + Sync),
-        leaving: &CancellationToken,
-    ) {
+    pub async fn run(&self, store: &Arc<dyn JobStore>, models: &dyn Models, leaving: &CancellationToken) {
         let owner = Owner::Certificate(self.member.id);
         #[cfg(feature = "mqtt")]
         let edge_nodes = crate::mqtt::sparkplug::EdgeNodes::of(self.all.iter().map(|(config, _)| config));
@@ -69,8 +78,9 @@ impl Brokers {
             store,
             owner,
             bytes_max,
-            takes_text,
+            models,
             leaving,
+            size_limit: SizeLimit::default(),
             #[cfg(feature = "mqtt")]
             results: edge_nodes.results(config),
         };
@@ -80,17 +90,25 @@ impl Brokers {
             match config.kind {
                 Kind::Folder => {
                     let workers = folder::Workers::default();
-                    keep(desk, async || folder::connect(config, &self.member, &workers, bytes_max).await)
+                    keep(desk, async || {
+                        folder::connect(config, &self.member, desk.standing, &workers, bytes_max).await
+                    })
+                    .await;
+                }
+                #[cfg(feature = "mqtt")]
+                Kind::Mqtt => {
+                    keep(desk, async || crate::mqtt::v5::connect(config, &self.member, desk.standing).await)
                         .await;
                 }
                 #[cfg(feature = "mqtt")]
-                Kind::Mqtt => keep(desk, async || crate::mqtt::v5::connect(config, &self.member).await).await,
-                #[cfg(feature = "mqtt")]
                 Kind::Mqtt3 => {
-                    keep(desk, async || crate::mqtt::v3::connect(config, &self.member).await).await;
+                    keep(desk, async || crate::mqtt::v3::connect(config, &self.member, desk.standing).await)
+                        .await;
                 }
                 #[cfg(feature = "rabbitmq")]
-                Kind::RabbitMq => keep(desk, async || crate::rabbitmq::connect(config).await).await,
+                Kind::RabbitMq => {
+                    keep(desk, async || crate::rabbitmq::connect(config, desk.standing).await).await;
+                }
                 #[cfg(feature = "kafka")]
                 Kind::Kafka => keep(desk, async || crate::kafka::connect(config, &self.member).await).await,
                 #[cfg(feature = "redis")]
@@ -99,12 +117,20 @@ impl Brokers {
                 _ => desk.standing.lost(config.kind.missing_feature()),
             }
         });
-        let kept = join_all(kept);
-        #[cfg(feature = "mqtt")]
-        let kept = futures_util::future::join(kept, edge_nodes.run(&desks, &self.member));
-        kept.await;
+        let shown = async {
+            #[cfg(feature = "mqtt")]
+            edge_nodes.run(&desks, &self.member, &self.closing).await;
+            self.closed.cancel();
+        };
+        join(shown, join_all(kept)).await;
         // There are none.
         std::future::pending::<()>().await;
+    }
+
+    /// Sends what is due before a deliberate disconnect: Sparkplug's NDEATH. [`Self::run`] must still be running.
+    pub async fn close(&self) {
+        self.closing.cancel();
+        let _the_last_will_stands_in = timeout(CLOSE_WITHIN, self.closed.cancelled()).await;
     }
 }
 

@@ -35,6 +35,7 @@
 )]
 
 mod config;
+mod field;
 mod folder;
 mod hash;
 mod hex;
@@ -52,7 +53,7 @@ mod server;
 mod session;
 mod standing;
 
-pub use config::{BrokerConfig, Finished, Kind};
-pub use keeper::{Brokers, Member};
+pub use config::{BrokerConfig, Finished, Kind, SaslMechanism};
+pub use keeper::{Brokers, Member, Models};
 pub use request::AUTO_ROUTE;
 pub use standing::BrokerStatus;

@@ -4,14 +4,17 @@
 //! TOPIC/infer              requests; members share them ($share/lineside/…)
 //! TOPIC/result             answers to those that name no topic
 //! TOPIC/available/MEMBER   "online", and "offline" as the last will; retained
+//! TOPIC/probe/MEMBER/…     empty messages that test for shared subscriptions; 3.1.1 only
 //! ```
 //!
 //! Versions 5 and 3.1.1 have clients of their own, [`v5`] and [`v3`]; what both have in common is here. [`sparkplug`] shows
 //! the results to SCADA systems, over a further connection.
 
+mod probe;
 pub(crate) mod sparkplug;
 pub(crate) mod v3;
 pub(crate) mod v5;
+mod waiting;
 
 use std::{
     future::pending,
@@ -24,36 +27,19 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tokio::{
-    sync::{
-        OwnedSemaphorePermit, Semaphore,
-        mpsc::{self, Receiver, Sender},
-        oneshot,
-    },
-    task::JoinSet,
-    time::timeout,
-};
+use tokio::{sync::oneshot, task::JoinSet, time::timeout};
 use tokio_rustls::rustls::ClientConfig;
 
 use crate::{
     BrokerConfig, Member,
     hash::hash,
     hex::{from_hex, to_hex},
-    request::Content,
-    request::UNCONFIRMED_BYTES_MAX,
     server::{Server, Stream, password},
-    session::{CONNECT_WITHIN, Lost, MESSAGE_BYTES_MAX, Message},
+    session::{CONNECT_WITHIN, Lost},
 };
 
 /// Plain and with TLS, with their usual ports.
 pub(crate) const SCHEMES: [(&str, u16); 2] = [("mqtt", 1883), ("mqtts", 8883)];
-
-/// Messages that may wait to be stored: more than the 1,000 that Mosquitto keeps for a member that is off. It may send all of
-/// them before it lets the member subscribe.
-const WAITING_MAX: usize = 2000;
-
-/// Bytes of those among them that must not be lost: as many of the longest as Mosquitto sends ahead, which are 20.
-const WAITING_BYTES_MAX: usize = 20 * MESSAGE_BYTES_MAX;
 
 /// Longest packet of the protocol.
 const PACKET_BYTES_MAX: usize = (256 << 20) - 1;
@@ -63,6 +49,9 @@ const GROUP: &str = "lineside";
 
 /// After so many seconds without a word the connection is tried.
 const KEEP_ALIVE_SECONDS: u16 = 15;
+
+const NO_SHARED_SUBSCRIPTIONS: &str = "the broker has no shared subscriptions, so no request would arrive: set \
+    shared = false in this [[brokers]] table, on one member only, as each such member runs every request";
 
 const ONLINE: &str = "online";
 const OFFLINE: &str = "offline";
@@ -75,6 +64,7 @@ struct Topics {
     filter: String,
     results: String,
     available: String,
+    probe: String,
 }
 
 impl Topics {
@@ -87,6 +77,7 @@ impl Topics {
             requests,
             results: format!("{topic}/result"),
             available: format!("{topic}/available/{member}"),
+            probe: format!("{topic}/probe/{member}"),
         }
     }
 
@@ -178,6 +169,10 @@ impl Door {
 struct Connected(Option<oneshot::Sender<usize>>);
 
 impl Connected {
+    fn is_awaited(&self) -> bool {
+        self.0.is_some()
+    }
+
     fn tell(&mut self, packet_bytes_max: usize) {
         let _nobody_waits = self.0.take().map(|connected| connected.send(packet_bytes_max));
     }
@@ -222,66 +217,8 @@ async fn begun(
     }
 }
 
-/// What a message is acknowledged with, and the room that it takes until then.
-type Receipt<P> = (P, OwnedSemaphorePermit);
-
-/// Where messages wait to be stored.
-struct Waiting<P> {
-    messages: Sender<Message<Receipt<P>>>,
-    /// In bytes.
-    room: Arc<Semaphore>,
-}
-
-impl<P> Waiting<P> {
-    fn new() -> (Self, Receiver<Message<Receipt<P>>>) {
-        let (messages, taken) = mpsc::channel(WAITING_MAX);
-        (Self { messages, room: Arc::new(Semaphore::new(WAITING_BYTES_MAX)) }, taken)
-    }
-
-    /// `None`: there is no room.
-    fn put(&self, message: Message<P>, wanted: Wanted) -> Option<()> {
-        let Message { content, receipt, id, reply_to, expires_in } = message;
-        let bytes = match (&content, wanted) {
-            (Content::Whole(body), Wanted::Surely) => body.len(),
-            // Their number and the longest of them are limit enough, as they leave half of the places to the others.
-            (_, Wanted::Perhaps) if self.messages.capacity() <= WAITING_MAX / 2 => return None,
-            (Content::Whole(_) | Content::TooLong { .. }, _) => 0,
-        };
-        let room = Arc::clone(&self.room).try_acquire_many_owned(bytes.try_into().ok()?).ok()?;
-        let message = Message { content, receipt: (receipt, room), id, reply_to, expires_in };
-        self.messages.try_send(message).ok()
-    }
-}
-
-/// Whether the sender of a message wants it to arrive (QoS 1 and 2), or it may be lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wanted {
-    Surely,
-    Perhaps,
-}
-
-impl Wanted {
-    /// The broker sends only a few ahead of the first kind, and of the other as many as there are.
-    fn content(self, payload: Bytes) -> Content {
-        let max = if self == Self::Surely { MESSAGE_BYTES_MAX } else { UNCONFIRMED_BYTES_MAX };
-        Content::up_to(max, payload)
-    }
-
-    /// Hands a message on without waiting, which would hold up the connection.
-    fn hand_on<P>(self, message: Message<P>, found: &Waiting<P>) -> Result<(), Lost> {
-        match (found.put(message, self), self) {
-            (Some(()), _) => Ok(()),
-            (None, Self::Surely) => {
-                Err(Lost("it sends too many messages ahead of their acknowledgements".to_owned()))
-            }
-            (None, Self::Perhaps) => {
-                tracing::warn!(
-                    "more requests came at once than can be stored, and one was dropped: send them with QoS 1"
-                );
-                Ok(())
-            }
-        }
-    }
+fn unconfirmed(error: impl std::fmt::Display) -> Lost {
+    Lost(format!("the connection ended before it confirmed a response ({error})"))
 }
 
 fn lost(error: impl std::fmt::Display) -> Lost {
@@ -315,30 +252,6 @@ mod tests {
         };
         assert_eq!(id("add"), id("add"));
         assert_ne!(id("add"), id("color"));
-    }
-
-    #[test]
-    fn what_may_be_lost_leaves_room_for_the_rest() {
-        let (waiting, mut taken) = Waiting::new();
-        let message = |bytes: usize| Message {
-            content: Content::Whole(vec![0_u8; bytes].into()),
-            receipt: (),
-            id: None,
-            reply_to: None,
-            expires_in: None,
-        };
-        for _ in 0..WAITING_MAX {
-            Wanted::Perhaps.hand_on(message(1), &waiting).unwrap();
-        }
-        assert_eq!(taken.len(), WAITING_MAX / 2);
-        Wanted::Surely.hand_on(message(1), &waiting).unwrap();
-
-        let _held = Arc::clone(&waiting.room).try_acquire_many_owned(WAITING_BYTES_MAX as u32 - 10).unwrap();
-        Wanted::Surely.hand_on(message(9), &waiting).unwrap();
-        Wanted::Surely.hand_on(message(1), &waiting).unwrap_err();
-        // What is acknowledged makes room.
-        while taken.try_recv().is_ok() {}
-        Wanted::Surely.hand_on(message(10), &waiting).unwrap();
     }
 
     #[tokio::test(start_paused = true)]

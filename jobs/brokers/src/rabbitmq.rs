@@ -1,27 +1,26 @@
 //! RabbitMQ: requests from a quorum queue, answers to the queue that each names.
+//!
+//! There are two connections. During a memory or disk alarm, RabbitMQ stops reading from those that publish; the other one
+//! still acknowledges requests, which frees the broker's memory.
 
+mod consumer;
 mod transport;
 
-use std::time::Duration;
+use std::{pin::pin, sync::Arc, time::Duration};
 
-use futures_util::StreamExt as _;
+use futures_util::{Stream, StreamExt as _};
 use lapin::{
-    Acker, BasicProperties, Channel, Confirmation, Connection as Amqp, ConnectionProperties, Consumer,
+    Acker, BasicProperties, Channel, Confirmation, Connection as Amqp, ConnectionProperties,
+    ConnectionStatus, Event,
     message::Delivery as Incoming,
-    options::{
-        BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions, BasicRejectOptions,
-        ConfirmSelectOptions, QueueDeclareOptions,
-    },
+    options::{BasicAckOptions, BasicPublishOptions, BasicRejectOptions, ConfirmSelectOptions},
     types::{AMQPValue, FieldTable},
-    uri::{AMQPAuthority, AMQPQueryString, AMQPScheme, AMQPUri, AMQPUserInfo},
+    uri::{AMQPAuthority, AMQPQueryString, AMQPScheme, AMQPUri, AMQPUserInfo, SASLMechanism},
 };
 use serde::{Deserialize, Serialize};
-use tokio::{
-    sync::mpsc::{self, Sender},
-    task::JoinSet,
-    time::timeout,
-};
+use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
+use self::consumer::{PREFETCH, Subscription};
 use crate::{
     BrokerConfig,
     request::Content,
@@ -29,13 +28,11 @@ use crate::{
     session::{
         Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message, Verdict,
     },
+    standing::Standing,
 };
 
 /// Plain and with TLS, with their usual ports.
 pub(crate) const SCHEMES: [(&str, u16); 2] = [("amqp", 5672), ("amqps", 5671)];
-
-/// Messages that the broker sends ahead of their acknowledgements: as many as are worth one flush of the disk.
-const PREFETCH: u16 = 16;
 
 /// After so many seconds without a word the connection is given up.
 const HEARTBEAT_SECONDS: u16 = 15;
@@ -43,49 +40,83 @@ const HEARTBEAT_SECONDS: u16 = 15;
 /// What marks a message that outlives a restart of the broker.
 const PERSISTENT: u8 = 2;
 
-/// A connection to a broker.
+/// The topic of the problem that the broker has an alarm.
+const BLOCKED: &str = "blocked";
+
+/// The connections to a broker.
 pub(crate) struct Rabbit {
-    channel: Channel,
-    /// Closes when it is dropped.
-    _connection: Amqp,
+    requests: Subscription,
+    responses: Channel,
+    /// They close when they are dropped.
+    _connections: [Amqp; 2],
 }
 
 /// Connects, and consumes the queue, which is made if it is not there.
-pub(crate) async fn connect(config: &BrokerConfig) -> Result<Connection<Rabbit>, Lost> {
-    let begun = timeout(CONNECT_WITHIN, begin(config)).await;
-    let (connection, channel, consumer) =
-        begun.map_err(|_| Lost("it does not respond in time".to_owned()))??;
-    let (found, messages) = mpsc::channel(PREFETCH.into());
-    let mut reader = JoinSet::new();
-    reader.spawn(read(consumer, found));
-    Ok(Connection { link: Rabbit { channel, _connection: connection }, messages, reader })
+pub(crate) async fn connect(
+    config: &BrokerConfig,
+    standing: &Arc<Standing>,
+) -> Result<Connection<Rabbit>, Lost> {
+    let begun = timeout(CONNECT_WITHIN, begin(config, standing)).await;
+    begun.map_err(|_| Lost("it does not respond in time".to_owned()))?
 }
 
-async fn begin(config: &BrokerConfig) -> Result<(Amqp, Channel, Consumer), Lost> {
-    let properties =
-        ConnectionProperties::default().with_connection_name(format!("lineside {}", config.name).into());
+async fn begin(config: &BrokerConfig, standing: &Arc<Standing>) -> Result<Connection<Rabbit>, Lost> {
+    let mut reader = JoinSet::new();
+    let publishing = open(config, "responses").await?;
+    let responses = publishing.create_channel().await.map_err(lost)?;
+    responses.confirm_select(ConfirmSelectOptions::default()).await.map_err(lost)?;
+
+    let consuming = open(config, "requests").await?;
+    let queue = config.queue.clone().unwrap_or_else(|| format!("lineside.{}", config.model));
+    let (found, messages) = mpsc::channel(PREFETCH.into());
+    let (requests, read) = Subscription::open(&consuming, queue, found).await?;
+    reader.spawn(read);
+    for connection in [&publishing, &consuming] {
+        reader.spawn(watch(connection.events_listener(), connection.status().clone(), Arc::clone(standing)));
+    }
+    let link = Rabbit { requests, responses, _connections: [publishing, consuming] };
+    Ok(Connection { link, messages, reader })
+}
+
+async fn open(config: &BrokerConfig, purpose: &str) -> Result<Amqp, Lost> {
+    let name = format!("lineside {} {purpose}", config.name);
+    let properties = || ConnectionProperties::default().with_connection_name(name.clone().into());
     let server = Server::of(&config.url, SCHEMES).map_err(Lost)?;
     let tls = server.tls(config).map_err(Lost)?;
     let uri = uri(config, &server)?;
-    let connection = transport::connect(server, tls, uri, properties).await.map_err(lost)?;
-    let queue = config.queue.clone().unwrap_or_else(|| format!("lineside.{}", config.model));
-    // A queue that is there stays as its owner made it; to ask for it in another way would be an error.
-    let passive = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
-    let asked = connection.create_channel().await.map_err(lost)?;
-    let is_there = asked.queue_declare(queue.as_str().into(), passive, FieldTable::default()).await.is_ok();
-    let channel = connection.create_channel().await.map_err(lost)?;
-    if !is_there {
-        let mut quorum = FieldTable::default();
-        quorum.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-        let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
-        channel.queue_declare(queue.as_str().into(), durable, quorum).await.map_err(lost)?;
+    let mut first_error = None;
+    // Without a user in the URL, the certificate names one, where the broker has the plugin for that.
+    if config.cert_file.is_some() && server.user.is_none() {
+        let mut uri = uri.clone();
+        uri.query.auth_mechanism = Some(SASLMechanism::External);
+        match transport::connect(server.clone(), tls.clone(), uri, properties()).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => first_error = Some(error),
+        }
     }
-    channel.confirm_select(ConfirmSelectOptions::default()).await.map_err(lost)?;
-    channel.basic_qos(PREFETCH, BasicQosOptions::default()).await.map_err(lost)?;
-    let options = BasicConsumeOptions::default();
-    let consumer =
-        channel.basic_consume(queue.as_str().into(), "".into(), options, FieldTable::default()).await;
-    Ok((connection, channel, consumer.map_err(lost)?))
+    let connected = transport::connect(server, tls, uri, properties()).await;
+    connected.map_err(|error| lost(first_error.unwrap_or(error)))
+}
+
+/// Reports alarms, until the connection is lost. That needs no consumer and no response under way to be noticed.
+async fn watch(events: impl Stream<Item = Event>, status: ConnectionStatus, standing: Arc<Standing>) -> Lost {
+    let mut events = pin!(events);
+    while let Some(event) = events.next().await {
+        match event {
+            Event::ConnectionBlocked(why) => {
+                tracing::warn!(why, "RabbitMQ has blocked the connection for responses");
+                let problem = format!(
+                    "responses wait: RabbitMQ has blocked all publishers ({why}). See `rabbitmq-diagnostics alarms`"
+                );
+                standing.problem(BLOCKED, Some(problem));
+            }
+            Event::ConnectionUnblocked => standing.problem(BLOCKED, None),
+            // The failed check for a queue closes just its own channel.
+            Event::Error(error) if !status.connected() => return lost(error),
+            _ => {}
+        }
+    }
+    lost("it ended the connection")
 }
 
 /// Who comes in, and to what. The way there is the server's.
@@ -110,19 +141,6 @@ fn lost(error: impl std::fmt::Display) -> Lost {
     Lost(error.to_string())
 }
 
-async fn read(mut consumer: Consumer, found: Sender<Message<Acker>>) -> Lost {
-    while let Some(delivery) = consumer.next().await {
-        let delivery = match delivery {
-            Ok(delivery) => delivery,
-            Err(error) => return lost(error),
-        };
-        if found.send(message(delivery)).await.is_err() {
-            break;
-        }
-    }
-    Lost("the queue was deleted, or its consumer cancelled".to_owned())
-}
-
 /// Where an answer goes, as it is kept with its job.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Address {
@@ -134,8 +152,8 @@ struct Address {
 fn message(delivery: Incoming) -> Message<Acker> {
     let Incoming { properties, data, acker, .. } = delivery;
     let text = |text: &Option<lapin::types::ShortString>| text.as_ref().map(|text| text.as_str().to_owned());
-    let correlation = text(properties.correlation_id());
-    let id = text(properties.message_id()).or_else(|| correlation.clone());
+    let id = text(properties.message_id()).or_else(|| text(properties.correlation_id()));
+    let correlation = text(properties.correlation_id()).or_else(|| id.clone());
     let address = text(properties.reply_to()).map(|queue| Address { queue, correlation });
     let expires_ms = text(properties.expiration()).and_then(|time| time.parse().ok());
     Message {
@@ -150,13 +168,21 @@ fn message(delivery: Incoming) -> Message<Acker> {
 impl Link for Rabbit {
     type Receipt = Acker;
 
+    const CAN_REQUEUE: bool = true;
+
     async fn acknowledge(&self, acker: Acker, verdict: Verdict) -> Result<(), Lost> {
         let done = match verdict {
+            Verdict::Requeue => acker.reject(BasicRejectOptions { requeue: true }).await,
             Verdict::Taken => acker.ack(BasicAckOptions::default()).await,
             // Where the queue has a dead letter exchange, it is looked at there.
             Verdict::Refused => acker.reject(BasicRejectOptions { requeue: false }).await,
         };
-        done.map(drop).map_err(lost)
+        done.map_err(lost)?;
+        if verdict == Verdict::Taken { self.requests.stored().await } else { Ok(()) }
+    }
+
+    async fn set_paused(&self, is_paused: bool) -> Result<(), Lost> {
+        if is_paused { self.requests.pause().await } else { self.requests.resume().await }
     }
 
     async fn answer(&self, to: &str, answer: &Answer) -> Result<Delivery, Lost> {
@@ -164,7 +190,9 @@ impl Link for Rabbit {
             Ok(address) => address,
             Err(error) => return Ok(Delivery::Impossible(error.to_string())),
         };
-        let answer = answer.clone().up_to(MESSAGE_BYTES_MAX);
+        if answer.body.len() > MESSAGE_BYTES_MAX {
+            return Ok(Delivery::TooLarge);
+        }
         let mut headers = FieldTable::default();
         headers.insert("status".into(), AMQPValue::LongInt(answer.status.into()));
         if let Some(job) = answer.job {
@@ -180,7 +208,7 @@ impl Link for Rabbit {
         // Without this, an answer to a queue that is gone is confirmed, and dropped.
         let options = BasicPublishOptions { mandatory: true, ..BasicPublishOptions::default() };
         let queue = address.queue.into();
-        let sent = self.channel.basic_publish("".into(), queue, options, &answer.body, properties).await;
+        let sent = self.responses.basic_publish("".into(), queue, options, &answer.body, properties).await;
         match sent.map_err(lost)?.await.map_err(lost)? {
             Confirmation::Ack(None) => Ok(Delivery::Confirmed),
             Confirmation::Ack(Some(_)) => Ok(Delivery::Nobody),

@@ -1,4 +1,4 @@
-//! Redis and Valkey: requests from a stream, answers to the stream that each names.
+//! Redis 6.2 or newer, and Valkey: requests from a stream, answers to the stream that each names.
 //!
 //! ```text
 //! STREAM           requests; the members of a consumer group share them
@@ -51,6 +51,7 @@ pub(crate) async fn connect(config: &BrokerConfig, member: &Member) -> Result<Co
     let begin = async {
         // A client that waits for requests sends nothing else meanwhile.
         let clients = (open(config, &mut reader).await?, open(config, &mut reader).await?);
+        group.check_version(&clients.0).await?;
         group.make(&clients.0).await.map(|()| clients)
     };
     let (client, waiting) = timeout(CONNECT_WITHIN, begin)
@@ -143,7 +144,9 @@ impl Link for Redis {
         if stream == self.requests {
             return Ok(Delivery::Impossible("the response would go to the request stream".to_owned()));
         }
-        let answer = answer.clone().up_to(MESSAGE_BYTES_MAX);
+        if answer.body.len() > MESSAGE_BYTES_MAX {
+            return Ok(Delivery::TooLarge);
+        }
         let mut add = cmd("XADD");
         add.arg(stream).arg("MAXLEN").arg("~").arg(self.answers_max).arg("*");
         add.arg("id").arg(id).arg("status").arg(answer.status).arg("body").arg(&*answer.body);

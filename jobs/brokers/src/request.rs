@@ -15,6 +15,8 @@ use lineside_jobs::Request;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
 
+use crate::field;
+
 /// Longest MQTT message with QoS 0: those come without a limit to their number.
 pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 64 << 10;
 
@@ -34,12 +36,29 @@ pub(crate) enum Content {
         bytes: u64,
         max: usize,
     },
+    /// It must not run. Of its body, only a JSON object with its `id` is kept.
+    Rejected {
+        why: Unfit,
+        id: Bytes,
+    },
 }
 
 impl Content {
     /// Keeps what is no longer than that.
     pub(crate) fn up_to(max: usize, body: Bytes) -> Self {
-        if body.len() > max { Self::TooLong { bytes: body.len() as u64, max } } else { Self::Whole(body) }
+        if body.len() <= max {
+            return Self::Whole(body);
+        }
+        let id = json!({"id": field::top_level(&body, "id")}).to_string().into();
+        Self::Rejected { why: Unfit::TooLong { bytes: body.len() as u64, max }, id }
+    }
+
+    /// The document in which the sender's `id` is, if there is one.
+    pub(crate) fn source_of_id(&self) -> Bytes {
+        match self {
+            Self::Whole(document) | Self::Rejected { id: document, .. } => document.clone(),
+            Self::TooLong { .. } => Bytes::new(),
+        }
     }
 }
 
@@ -64,6 +83,10 @@ pub(crate) enum Unfit {
     Empty,
     #[error("the message is neither an image (JPEG, PNG, BMP, TIFF) nor a JSON object: {0}")]
     Unknown(String),
+    #[error(
+        "the broker retains this message and repeats it at each connection: publish requests without `retain`"
+    )]
+    Retained,
 }
 
 /// How a message can come that is longer than that.
@@ -76,7 +99,7 @@ impl Unfit {
     pub(crate) fn answer(&self) -> (u16, Bytes) {
         let (status, code) = match self {
             Self::TooLong { .. } => (413, "LIMIT_EXCEEDED"),
-            Self::Empty | Self::Unknown(_) => (400, "INVALID_REQUEST"),
+            Self::Empty | Self::Unknown(_) | Self::Retained => (400, "INVALID_REQUEST"),
         };
         let document = json!({"error": self.to_string(), "code": code, "executed": "no", "retryable": false});
         (status, document.to_string().into())
@@ -103,6 +126,7 @@ pub(crate) fn read(
 ) -> Result<Asked, Unfit> {
     let body = match content {
         Content::TooLong { bytes, max } => return Err(Unfit::TooLong { bytes, max }),
+        Content::Rejected { why, .. } => return Err(why),
         Content::Whole(body) if body.len() > bytes_max => {
             return Err(Unfit::TooLong { bytes: body.len() as u64, max: bytes_max });
         }

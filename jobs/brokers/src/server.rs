@@ -4,12 +4,18 @@ use std::{io, path::Path, sync::Arc};
 
 use http::Uri;
 use lineside_certs::{outside_client_config, system_roots};
-use rustls_pki_types::ServerName;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
 };
-use tokio_rustls::{TlsConnector, rustls::ClientConfig};
+use tokio_rustls::{
+    TlsConnector,
+    rustls::{
+        ClientConfig,
+        sign::{CertifiedKey, SingleCertAndKey},
+    },
+};
 
 use crate::BrokerConfig;
 
@@ -62,7 +68,7 @@ impl Server {
         Ok(Box::new(TlsConnector::from(tls).connect(name, stream).await?))
     }
 
-    /// Whom a connection trusts; none without TLS.
+    /// Whom a connection trusts, and the certificate that it presents; none without TLS.
     pub(crate) fn tls(&self, config: &BrokerConfig) -> Result<Option<Arc<ClientConfig>>, String> {
         if !self.is_secure {
             return Ok(None);
@@ -72,9 +78,26 @@ impl Server {
             .clone()
             .or_else(system_roots)
             .ok_or("this machine has no trusted CAs: install ca-certificates, or set ca_file")?;
-        let config = outside_client_config(&roots);
-        config.map(Some).map_err(|error| format!("{}: {error}", roots.display()))
+        let mut tls =
+            outside_client_config(&roots).map_err(|error| format!("{}: {error}", roots.display()))?;
+        if let (Some(certificate), Some(key)) = (&config.cert_file, &config.key_file) {
+            let identity = SingleCertAndKey::from(identity(certificate, key, &tls)?);
+            Arc::make_mut(&mut tls).client_auth_cert_resolver = Arc::new(identity);
+        }
+        Ok(Some(tls))
     }
+}
+
+/// Reads a client certificate and its key, at each connection: a renewed one needs no restart.
+fn identity(certificate: &Path, key: &Path, tls: &ClientConfig) -> Result<CertifiedKey, String> {
+    let (cert_file, key_file) = (certificate.display(), key.display());
+    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let chain = chain.map_err(|error| format!("cert_file {cert_file}: {error}"))?;
+    let key = PrivateKeyDer::from_pem_file(key)
+        .map_err(|error| format!("key_file {key_file} must hold an unencrypted key in PEM: {error}"))?;
+    CertifiedKey::from_der(chain, key, tls.crypto_provider()).map_err(|error| {
+        format!("cert_file {cert_file} is not a PEM certificate for key_file {key_file}: {error}")
+    })
 }
 
 /// Refuses a password before the host of a URL.

@@ -14,6 +14,9 @@ use super::{
 /// Longest name of a queue in AMQP.
 const QUEUE_BYTES_MAX: usize = 255;
 
+/// Longest name of a consumer group in Kafka's tools.
+const GROUP_BYTES_MAX: usize = 255;
+
 /// Redis takes longer ones, which nobody can read.
 const STREAM_BYTES_MAX: usize = 1024;
 
@@ -42,6 +45,10 @@ impl Table for BrokerConfig {
         "File with the password of the URL's user, read on each connection."
         ca_file: "the path of a file, or \"auto\"";
         "CA file (PEM) for TLS. \"auto\" uses the system's CAs."
+        cert_file: "the path of a file, or \"none\"" as OrNone;
+        "Client certificate chain (PEM) for TLS, read on each connection."
+        key_file: "the path of a file, or \"none\"" as OrNone;
+        "Unencrypted private key (PEM) of `cert_file`."
         topic: "a topic without wildcards, or \"auto\"", if |topic: &Option<String>| topic.as_deref().is_none_or(is_topic);
         "MQTT and Kafka topic. \"auto\" is `lineside/models/MODEL` for MQTT and `lineside.MODEL` for Kafka."
         shared: "true or false";
@@ -58,12 +65,19 @@ impl Table for BrokerConfig {
         stream: "the name of a stream, or \"auto\"",
             if |stream: &Option<String>| stream.as_ref().is_none_or(|stream| stream.len() <= STREAM_BYTES_MAX);
         "Redis request stream. \"auto\" is `lineside.MODEL`."
+        group: "the name of a group, or \"auto\"",
+            if |group: &Option<String>| group.as_ref().is_none_or(|group| group.len() <= GROUP_BYTES_MAX);
+        "Kafka and Redis consumer group. \"auto\" is `lineside.MODEL`."
+        sasl_mechanism: "\"auto\", \"scram-sha-512\", \"scram-sha-256\" or \"plain\"";
+        "Kafka: how the URL's user authenticates. \"auto\" tries them in this order, and PLAIN over TLS only."
         answers_max: "a whole number from 1", if |count| *count > 0;
         "Redis: responses kept per stream, read or not."
         finished: "\"keep\" or \"move\"";
         "Folder: \"keep\" processed files, or \"move\" them to `done` and `failed`."
         settle: "a time from 1s to 10m, for example \"2s\"", if |time| SETTLES.contains(time);
         "Folder: how long a file must be unchanged before it is read."
+        recursive: "true or false";
+        "Folder: also take the files in subfolders."
     };
 
     fn blank() -> Self {

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use lineside_brokers::Finished;
+use lineside_brokers::{Finished, SaslMechanism};
 use lineside_client::Policy;
 use lineside_gateway::{
     KeysMode, ModelControl, Network, Tls,
@@ -421,6 +421,7 @@ words! {
     KeysMode { "optional" = Optional, "required" = Required }
     ModelControl { "keys" = Keys, "open" = Open, "off" = Off }
     Finished { "keep" = Keep, "move" = Move }
+    SaslMechanism { "auto" = Auto, "scram-sha-512" = ScramSha512, "scram-sha-256" = ScramSha256, "plain" = Plain }
     Protocol { "lineside" = Lineside, "oip" = Oip, "openai" = OpenAi }
     UnsureMode { "wait" = Wait, "job" = Job }
 }

@@ -8,7 +8,7 @@ use lineside_certs::system_roots;
 
 use super::lost;
 use crate::{
-    BrokerConfig,
+    BrokerConfig, SaslMechanism,
     server::{Server, no_password_in, password},
     session::{CONNECT_WITHIN, Lost},
 };
@@ -43,16 +43,21 @@ pub(super) async fn connect(config: &BrokerConfig) -> Result<Cluster, Lost> {
     Err(refused)
 }
 
-/// How a user can show a password, the safest first. Without TLS it is never sent itself.
+/// How a user can show a password, the safest first. Without TLS it is sent itself only where the settings say so.
 fn ways(config: &BrokerConfig, server: &Server) -> Result<Vec<AuthConfig>, Lost> {
     let mut ways = match &server.user {
         Some(user) => {
             let password = password(config.password_file.as_deref()).map_err(Lost)?;
-            let scram: [fn(String, String) -> AuthConfig; 2] =
-                [AuthConfig::sasl_scram_sha512, AuthConfig::sasl_scram_sha256];
-            let mut ways: Vec<_> = scram.iter().map(|way| way(user.clone(), password.clone())).collect();
-            ways.extend(server.is_secure.then(|| AuthConfig::sasl_plain(user.clone(), password)));
-            ways
+            let way = |way: fn(String, String) -> AuthConfig| way(user.clone(), password.clone());
+            let sha512 = way(AuthConfig::sasl_scram_sha512);
+            let (sha256, plain) = (way(AuthConfig::sasl_scram_sha256), way(AuthConfig::sasl_plain));
+            match config.sasl_mechanism {
+                SaslMechanism::Auto if server.is_secure => vec![sha512, sha256, plain],
+                SaslMechanism::Auto => vec![sha512, sha256],
+                SaslMechanism::ScramSha512 => vec![sha512],
+                SaslMechanism::ScramSha256 => vec![sha256],
+                SaslMechanism::Plain => vec![plain],
+            }
         }
         None => vec![AuthConfig::plaintext()],
     };
@@ -60,7 +65,10 @@ fn ways(config: &BrokerConfig, server: &Server) -> Result<Vec<AuthConfig>, Lost>
         let roots = config.ca_file.clone().or_else(system_roots).ok_or_else(|| {
             lost("this machine has no trusted CAs: install ca-certificates, or set ca_file")
         })?;
-        let tls = TlsConfig::new().with_ca_cert(roots.to_string_lossy());
+        let mut tls = TlsConfig::new().with_ca_cert(roots.to_string_lossy());
+        if let (Some(certificate), Some(key)) = (&config.cert_file, &config.key_file) {
+            tls = tls.with_client_cert(certificate.to_string_lossy(), key.to_string_lossy());
+        }
         ways = ways.into_iter().map(|way| way.with_tls(tls.clone())).collect();
     }
     Ok(ways)

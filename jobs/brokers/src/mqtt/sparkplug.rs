@@ -18,6 +18,7 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -34,8 +35,9 @@ use serde_json::json;
 use tokio::{
     sync::{broadcast, mpsc},
     task::JoinSet,
-    time::Instant,
+    time::{Instant, timeout},
 };
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::edge_node::fits_topic;
 use self::{
@@ -43,15 +45,15 @@ use self::{
     payload::Value,
     values::{Values, values_of},
 };
-use super::{
-    Address, Connected, PACKET_BYTES_MAX, SCHEMES, Topics, UNCONFIRMED_BYTES_MAX, lost, start, v3, way,
-};
+use super::{Address, Connected, PACKET_BYTES_MAX, SCHEMES, Topics, lost, start, v3, way};
 use crate::{
     BrokerConfig, Member,
     hash::hash,
     keeper::Pauses,
+    request::UNCONFIRMED_BYTES_MAX,
     server::Server,
     session::{Answer, Desk, Lost, answer_of, ask, now},
+    standing::{Incident, SPARKPLUG, Standing},
 };
 
 /// Results that wait for a host: then the oldest go.
@@ -62,6 +64,9 @@ const COMMANDS_MAX: usize = 64;
 
 /// How far back the last result of a model is looked for.
 const JOBS_MAX: u32 = 100;
+
+/// How long a broker has to confirm NDEATH. After that the connection is dropped, and it publishes the last will.
+const DEATH_WITHIN: Duration = Duration::from_secs(1);
 
 /// The host of a broker, and a group there. All tables that have both in common are one edge node: two with the same name
 /// would drive each other out.
@@ -127,11 +132,12 @@ impl EdgeNodes {
         Some(Results { model: config.model.clone(), sender, taken: Mutex::default() })
     }
 
-    /// Keeps them connected. No result is missed from the call on.
+    /// Keeps them connected until `closing`. No result is missed from the call on.
     pub(crate) fn run<'a>(
         &self,
         desks: &'a [Desk<'a>],
         member: &'a Member,
+        closing: &'a CancellationToken,
     ) -> impl Future<Output = ()> + use<'a> {
         let keeper = |(place, sender): (&Place, &broadcast::Sender<ModelResult>)| {
             let desks: Vec<_> =
@@ -148,7 +154,7 @@ impl EdgeNodes {
             }
         };
         let keepers: Vec<_> = self.0.iter().map(keeper).collect();
-        async { drop(join_all(keepers.into_iter().map(Keeper::keep)).await) }
+        async move { drop(join_all(keepers.into_iter().map(|keeper| keeper.keep(closing))).await) }
     }
 }
 
@@ -170,25 +176,47 @@ struct Session {
     client: AsyncClient,
     messages: mpsc::Receiver<(String, Bytes)>,
     reader: JoinSet<Lost>,
+    /// The same as its last will.
+    death: Message,
+}
+
+impl Session {
+    /// Publishes NDEATH, and then disconnects, as the specification requires of a node that leaves on purpose.
+    async fn close(self) {
+        let Self { client, messages: _open, mut reader, death } = self;
+        let close = async {
+            let options = PublishOptions::new(QoS::AtLeastOnce);
+            let sent = client.publish_tracked(death.topic, death.payload, options).await.ok()?;
+            sent.wait_completion_async().await.ok()?;
+            client.disconnect().await.ok()?;
+            reader.join_next().await
+        };
+        let _the_last_will_stands_in = timeout(DEATH_WITHIN, close).await;
+    }
 }
 
 impl<'a> Keeper<'a> {
-    async fn keep(mut self) {
+    async fn keep(mut self, closing: &CancellationToken) {
         self.recall().await;
         let mut pauses = Pauses::default();
-        loop {
-            let lost = match self.connect().await {
-                Ok(session) => {
+        while let Some(connected) = closing.run_until_cancelled(self.connect()).await {
+            let lost = match connected {
+                Ok(mut session) => {
                     let since = Instant::now();
-                    let lost = self.serve(session).await;
+                    let lost = closing.run_until_cancelled(self.serve(&mut session)).await;
                     pauses.after(since.elapsed());
+                    // Its reader runs as long as the connection is there.
+                    if !session.reader.is_empty() {
+                        session.close().await;
+                    }
+                    let Some(lost) = lost else { return };
                     lost
                 }
                 Err(lost) => lost,
             };
             tracing::warn!(url = self.config().url, why = %lost, "Sparkplug has no connection: retrying");
             self.tell(Some(&lost.to_string()));
-            pauses.wait().await;
+            closing.run_until_cancelled(pauses.wait()).await;
         }
     }
 
@@ -200,7 +228,7 @@ impl<'a> Keeper<'a> {
     /// Says in the lists of brokers why hosts hear nothing, or that they do.
     fn tell(&self, why: Option<&str>) {
         for desk in &self.desks {
-            desk.standing.unseen(why.map(|why| format!("Sparkplug: {why}")));
+            desk.standing.problem(SPARKPLUG, why.map(|why| format!("Sparkplug: {why}")));
         }
     }
 
@@ -223,15 +251,15 @@ impl<'a> Keeper<'a> {
     }
 
     async fn connect(&mut self) -> Result<Session, Lost> {
-        let will = self.node.connect(self.is_reached.swap(false, Relaxed));
-        let will = LastWill::new(will.topic, will.payload, QoS::AtLeastOnce, false);
+        let death = self.node.connect(self.is_reached.swap(false, Relaxed));
+        let will = LastWill::new(death.topic.clone(), death.payload.clone(), QoS::AtLeastOnce, false);
         let config = self.config();
         let (door, login) = way(config)?;
         let door = door.telling(&self.is_reached);
         let group = config.sparkplug.as_deref().unwrap_or_default();
         let id = format!("lineside-{}-sparkplug-{:016x}", self.member.id, hash(group.as_bytes()));
-        let mut options = v3::options((door, login), id, will);
-        options.set_clean_session(true).set_ack_mode(AckMode::Automatic);
+        let mut options = v3::options((door, login), id);
+        options.set_clean_session(true).set_ack_mode(AckMode::Automatic).set_last_will(will);
         let (client, events) = AsyncClient::builder(options).capacity(256).try_build().map_err(lost)?;
         let (found, messages) = mpsc::channel(COMMANDS_MAX);
         let filter = |topic| SubscribeFilter::new(topic, QoS::AtLeastOnce);
@@ -241,13 +269,14 @@ impl<'a> Keeper<'a> {
             // It goes without them.
             client.subscribe_many(self.node.own_filters().map(filter)).await.map_err(lost)
         };
-        let (reader, _) = start(|connected| read(events, connected, found), subscribe).await?;
-        Ok(Session { client, messages, reader })
+        let standing = Arc::clone(self.desks[0].standing);
+        let (reader, _) = start(|connected| read(events, connected, found, standing), subscribe).await?;
+        Ok(Session { client, messages, reader, death })
     }
 
     /// Says what there is to say, and does what hosts want, until the connection is lost.
-    async fn serve(&mut self, session: Session) -> Lost {
-        let Session { client, mut messages, mut reader } = session;
+    async fn serve(&mut self, session: &mut Session) -> Lost {
+        let Session { client, messages, reader, .. } = session;
         let mut said = self.node.begin(now());
         loop {
             self.tell(self.node.problem().as_deref());
@@ -306,7 +335,16 @@ impl<'a> Keeper<'a> {
 }
 
 /// Drives the connection, and hands on what hosts say, until it breaks.
-async fn read(mut events: EventLoop, mut connected: Connected, found: mpsc::Sender<(String, Bytes)>) -> Lost {
+async fn read(
+    mut events: EventLoop,
+    mut connected: Connected,
+    found: mpsc::Sender<(String, Bytes)>,
+    standing: Arc<Standing>,
+) -> Lost {
+    let report = |topic: &str, why: &str| {
+        tracing::warn!(topic, why, "a command of Sparkplug was dropped");
+        standing.report(Incident::RequestDropped, format!("a Sparkplug command on {topic}: {why}"));
+    };
     loop {
         match events.poll().await {
             Ok(Event::Incoming(Packet::ConnAck(_))) => connected.tell(PACKET_BYTES_MAX),
@@ -314,16 +352,9 @@ async fn read(mut events: EventLoop, mut connected: Connected, found: mpsc::Send
                 let topic = String::from_utf8_lossy(&topic).into_owned();
                 // It would come again with each connection. Only a host's state is to be kept.
                 if retain && !topic.starts_with(STATES) {
-                    tracing::warn!(
-                        topic,
-                        "a command of Sparkplug was dropped, as the broker retains it: delete it there"
-                    );
+                    report(&topic, "the broker retains it, so delete it there");
                 } else if payload.len() > UNCONFIRMED_BYTES_MAX {
-                    tracing::warn!(
-                        topic,
-                        bytes = payload.len(),
-                        "a command of Sparkplug was dropped: it is too long"
-                    );
+                    report(&topic, &format!("it has more than {UNCONFIRMED_BYTES_MAX} bytes"));
                 } else if found.try_send((topic, payload)).is_err() {
                     return Lost("too many commands came at once".to_owned());
                 }

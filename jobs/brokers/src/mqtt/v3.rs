@@ -1,16 +1,21 @@
 //! MQTT 3.1.1, for brokers that know no other: a message names no answer's topic, so all answers go to one.
 
+use std::sync::Arc;
+
 use rumqttc_v4::{
     AckMode, AsyncClient, Event, EventLoop, LastWill, MqttOptions, Packet, Publish, PublishOptions, QoS,
 };
 
 use super::{
-    Address, Connected, KEEP_ALIVE_SECONDS, OFFLINE, ONLINE, PACKET_BYTES_MAX, Receipt, Topics, Waiting,
-    Wanted, Way, client_id, lost, start, way,
+    Address, Connected, KEEP_ALIVE_SECONDS, OFFLINE, ONLINE, PACKET_BYTES_MAX, Topics, Way, client_id, lost,
+    probe, start, unconfirmed,
+    waiting::{Receipt, Waiting, Wanted},
+    way,
 };
 use crate::{
     BrokerConfig, Member,
     session::{Answer, Connection, Delivery, Link, Lost, Message, Verdict},
+    standing::Standing,
 };
 
 /// A connection to a broker.
@@ -20,30 +25,41 @@ pub(crate) struct Mqtt3 {
 }
 
 /// Connects, subscribes to the requests, and says that this member is there.
-pub(crate) async fn connect(config: &BrokerConfig, member: &Member) -> Result<Connection<Mqtt3>, Lost> {
+pub(crate) async fn connect(
+    config: &BrokerConfig,
+    member: &Member,
+    standing: &Arc<Standing>,
+) -> Result<Connection<Mqtt3>, Lost> {
     let topics = Topics::of(config, &member.name);
     let will = LastWill::new(topics.available.clone(), OFFLINE, QoS::AtLeastOnce, true);
-    let options = options(way(config)?, client_id(config, member, &topics), will);
+    let (way, id) = (way(config)?, client_id(config, member, &topics));
+    let mut options = options(way.clone(), id.clone());
+    options.set_last_will(will);
     let (client, events) = AsyncClient::builder(options).capacity(256).try_build().map_err(lost)?;
-    let (found, messages) = Waiting::new();
+    let (found, messages) = Waiting::new(&topics.requests, standing);
+    let overrun = found.overrun();
     let begin = async {
         let subscribed = client.subscribe_tracked(topics.filter.clone(), QoS::AtLeastOnce).await;
         subscribed.map_err(lost)?.wait_completion_async().await.map_err(lost)?;
         let options = PublishOptions::new(QoS::AtLeastOnce).retained();
         client.publish(topics.available.clone(), ONLINE, options).await.map_err(lost)
     };
-    let (reader, _) = start(|connected| read(events, topics.clone(), connected, found), begin).await?;
+    let read = |connected| read(events, topics.clone(), connected, found, Arc::clone(standing));
+    let (mut reader, _) = start(read, begin).await?;
+    reader.spawn(overrun);
+    if config.shared {
+        reader.spawn(probe::run(way, format!("{id}-probe"), topics.probe.clone(), Arc::clone(standing)));
+    }
     Ok(Connection { link: Mqtt3 { client, topics }, messages, reader })
 }
 
-pub(super) fn options((door, login): Way, id: String, will: LastWill) -> MqttOptions {
+pub(super) fn options((door, login): Way, id: String) -> MqttOptions {
     let mut options = MqttOptions::new(id, door.place());
     options
         .set_clean_session(false)
         .set_max_packet_size(PACKET_BYTES_MAX, PACKET_BYTES_MAX)
         .set_ack_mode(AckMode::Manual)
-        .set_keep_alive(KEEP_ALIVE_SECONDS)
-        .set_last_will(will);
+        .set_keep_alive(KEEP_ALIVE_SECONDS);
     if let Some((user, password)) = login {
         options.set_credentials(user, password);
     }
@@ -57,6 +73,7 @@ async fn read(
     topics: Topics,
     mut connected: Connected,
     found: Waiting<Publish>,
+    standing: Arc<Standing>,
 ) -> Lost {
     loop {
         match events.poll().await {
@@ -65,10 +82,11 @@ async fn read(
                 let wanted = if publish.qos == QoS::AtMostOnce { Wanted::Perhaps } else { Wanted::Surely };
                 let content = wanted.content(std::mem::take(&mut publish.payload));
                 let reply_to = Some(Address::new(topics.results.clone(), None).to_text());
+                let is_retained = publish.retain;
                 let message = Message { content, receipt: publish, id: None, reply_to, expires_in: None };
-                if let Err(lost) = wanted.hand_on(message, &found) {
-                    return lost;
-                }
+                found.put(message, wanted, is_retained);
+                // A request refutes the probe, as where an ACL hides only its shared topic.
+                standing.problem(probe::UNSHARED, None);
             }
             Ok(_) => {}
             Err(error) => return lost(error),
@@ -91,7 +109,7 @@ impl Link for Mqtt3 {
         };
         let options = PublishOptions::new(QoS::AtLeastOnce);
         let sent = self.client.publish_tracked(address.topic, answer.body.clone(), options).await;
-        sent.map_err(lost)?.wait_completion_async().await.map_err(lost)?;
+        sent.map_err(unconfirmed)?.wait_completion_async().await.map_err(unconfirmed)?;
         Ok(Delivery::Confirmed)
     }
 }

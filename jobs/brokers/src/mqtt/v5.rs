@@ -1,26 +1,26 @@
 //! MQTT 5: answers go to the response topic of a request, with its correlation data.
 
-use std::time::Duration;
+use std::{io::ErrorKind, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
 use rumqttc_v5::{
-    AckMode, AsyncClient, ConnectProperties, Event, EventLoop, LastWill, MqttOptions, Packet,
-    PersistedAckMode, PersistedSession, PubAckReason, Publish, PublishOptions, PublishProperties,
+    AckMode, AsyncClient, ConnectProperties, ConnectionError, Event, EventLoop, LastWill, MqttOptions,
+    Packet, PersistedAckMode, PersistedSession, PubAckReason, Publish, PublishOptions, PublishProperties,
     PublishResult, QoS, SessionStore, SessionStoreError, SessionStoreKey,
 };
 
 use super::{
-    Address, Connected, KEEP_ALIVE_SECONDS, OFFLINE, ONLINE, PACKET_BYTES_MAX, Receipt, Topics, Waiting,
-    Wanted, client_id, lost, start, way,
+    Address, Connected, KEEP_ALIVE_SECONDS, NO_SHARED_SUBSCRIPTIONS, OFFLINE, ONLINE, PACKET_BYTES_MAX,
+    Topics, client_id, lost, start, unconfirmed,
+    waiting::{AHEAD_MAX, Receipt, Waiting, Wanted},
+    way,
 };
 use crate::{
     BrokerConfig, Member,
     session::{Answer, Connection, Delivery, Link, Lost, Message, Verdict},
+    standing::Standing,
 };
-
-/// Messages that the broker may send ahead of their acknowledgements: as many as are worth one flush of the disk.
-const AHEAD_MAX: u16 = 16;
 
 /// Answers that the broker may owe a confirmation for; further ones wait in this client.
 const UNCONFIRMED_MAX: u16 = 128;
@@ -29,7 +29,7 @@ const UNCONFIRMED_MAX: u16 = 128;
 const SESSION_SECONDS: u32 = 7 * 24 * 3600;
 
 /// Bytes of an answer's packet beside its body, topic and correlation data, at most.
-const HEAD_BYTES_MAX: usize = 256;
+const HEAD_BYTES_MAX: usize = 128;
 
 /// A connection to a broker.
 pub(crate) struct Mqtt5 {
@@ -40,11 +40,16 @@ pub(crate) struct Mqtt5 {
 }
 
 /// Connects, subscribes to the requests, and says that this member is there.
-pub(crate) async fn connect(config: &BrokerConfig, member: &Member) -> Result<Connection<Mqtt5>, Lost> {
+pub(crate) async fn connect(
+    config: &BrokerConfig,
+    member: &Member,
+    standing: &Arc<Standing>,
+) -> Result<Connection<Mqtt5>, Lost> {
     let topics = Topics::of(config, &member.name);
     let (client, events) =
         AsyncClient::builder(options(config, member, &topics)?).capacity(256).try_build().map_err(lost)?;
-    let (found, messages) = Waiting::new();
+    let (found, messages) = Waiting::new(&topics.requests, standing);
+    let overrun = found.overrun();
     let begin = async {
         let subscribed = client.subscribe_tracked(topics.filter.clone(), QoS::AtLeastOnce).await;
         let subscribed = subscribed.map_err(lost)?.wait_completion_async().await;
@@ -55,7 +60,8 @@ pub(crate) async fn connect(config: &BrokerConfig, member: &Member) -> Result<Co
         client.publish(topics.available.clone(), ONLINE, options).await.map_err(lost)
     };
     let read = |connected| read(events, topics.clone(), connected, found);
-    let (reader, packet_bytes_max) = start(read, begin).await?;
+    let (mut reader, packet_bytes_max) = start(read, begin).await?;
+    reader.spawn(overrun);
     Ok(Connection { link: Mqtt5 { client, topics, packet_bytes_max }, messages, reader })
 }
 
@@ -124,22 +130,39 @@ async fn read(
     loop {
         match events.poll().await {
             Ok(Event::Incoming(Packet::ConnAck(ack))) => {
-                let bytes_max =
-                    ack.properties.and_then(|properties| properties.max_packet_size?.try_into().ok());
+                let properties = ack.properties.as_ref();
+                let has_shared = properties.and_then(|told| told.shared_subscription_available) != Some(0);
+                if topics.filter != topics.requests && !has_shared {
+                    return lost(NO_SHARED_SUBSCRIPTIONS);
+                }
+                let bytes_max = properties.and_then(|told| told.max_packet_size?.try_into().ok());
                 connected.tell(bytes_max.unwrap_or(PACKET_BYTES_MAX));
             }
             Ok(Event::Incoming(Packet::Publish(publish))) => {
                 let wanted = if publish.qos == QoS::AtMostOnce { Wanted::Perhaps } else { Wanted::Surely };
-                if let Err(lost) = wanted.hand_on(message(publish, wanted, &topics), &found) {
-                    return lost;
-                }
+                let is_retained = publish.retain;
+                found.put(message(publish, wanted, &topics), wanted, is_retained);
             }
             Ok(Event::Incoming(Packet::Disconnect(why))) => {
                 return Lost(format!("it ended the connection: {:?}", why.reason_code));
             }
             Ok(_) => {}
+            Err(error) if connected.is_awaited() && is_other_version(&error) => {
+                return Lost(format!("{error}. If the broker has no MQTT 5, set kind = \"mqtt-3.1.1\""));
+            }
             Err(error) => return lost(error),
         }
+    }
+}
+
+/// Whether a broker without MQTT 5 could have caused it: it answers in its own version, or just closes the connection.
+fn is_other_version(error: &ConnectionError) -> bool {
+    match error {
+        ConnectionError::MqttState(_) => true,
+        ConnectionError::Io(error) => {
+            matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::UnexpectedEof)
+        }
+        _ => false,
     }
 }
 
@@ -172,13 +195,8 @@ impl Link for Mqtt5 {
         };
         let correlation = address.correlation();
         let head = HEAD_BYTES_MAX + address.topic.len() + correlation.as_ref().map_or(0, Bytes::len);
-        let bytes_max = self.packet_bytes_max.saturating_sub(head);
-        let answer = answer.clone().up_to(bytes_max);
-        if answer.body.len() > bytes_max {
-            return Ok(Delivery::Impossible(format!(
-                "the broker accepts at most {} bytes",
-                self.packet_bytes_max
-            )));
+        if head + answer.body.len() > self.packet_bytes_max {
+            return Ok(Delivery::TooLarge);
         }
         let mut told = vec![("status".to_owned(), answer.status.to_string())];
         told.extend(answer.job.map(|job| ("job".to_owned(), job.to_string())));
@@ -189,8 +207,8 @@ impl Link for Mqtt5 {
             ..PublishProperties::default()
         };
         let options = PublishOptions::new(QoS::AtLeastOnce).properties(properties);
-        let sent = self.client.publish_tracked(address.topic, answer.body, options).await;
-        match sent.map_err(lost)?.wait_async().await.map_err(lost)? {
+        let sent = self.client.publish_tracked(address.topic, answer.body.clone(), options).await;
+        match sent.map_err(unconfirmed)?.wait_async().await.map_err(unconfirmed)? {
             PublishResult::Qos1(ack) => Ok(match ack.reason {
                 PubAckReason::Success => Delivery::Confirmed,
                 PubAckReason::NoMatchingSubscribers => Delivery::Nobody,

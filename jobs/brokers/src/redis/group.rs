@@ -56,7 +56,6 @@ type Told = Option<(String, Option<Vec<(Bytes, Bytes)>>)>;
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) stream: String,
-    /// Each model has its own: several can have the same requests.
     name: String,
     /// The same at every start, so that the member goes on with what it had taken.
     member: String,
@@ -64,11 +63,20 @@ pub(super) struct Group {
 
 impl Group {
     pub(super) fn of(config: &BrokerConfig, member: &Member) -> Self {
-        let name = format!("lineside.{}", config.model);
         Self {
-            stream: config.stream.clone().unwrap_or_else(|| name.clone()),
-            name,
+            stream: config.stream.clone().unwrap_or_else(|| format!("lineside.{}", config.model)),
+            name: config.consumer_group(),
             member: format!("{}-{}", member.id, config.name),
+        }
+    }
+
+    /// Checks for the newest command that is used, without its arguments. `INFO` would tell the version, but is often forbidden.
+    pub(super) async fn check_version(&self, client: &Client) -> Result<(), Lost> {
+        match cmd("XAUTOCLAIM").arg(&self.stream).exec_async(&mut client.clone()).await {
+            Err(error) if error.to_string().contains("unknown command") => Err(lost(
+                "the server has no XAUTOCLAIM command: upgrade it to Redis 6.2 or newer, or to Valkey",
+            )),
+            Ok(()) | Err(_) => Ok(()),
         }
     }
 

@@ -3,18 +3,33 @@
 use std::{
     sync::{
         Mutex,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use lineside_jobs::{Ended, Limits, Page, SqliteStore};
 use lineside_wire::NodeId;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::*;
+use super::{give::tell, *};
+use crate::Kind;
 
 const SUM: &[u8] = b"{\"a\":[1],\"b\":[2]}";
+
+/// A model that takes no text, and its version.
+#[derive(Default)]
+pub(crate) struct Serving(AtomicUsize);
+
+impl Models for Serving {
+    fn takes_text(&self, _: &str) -> bool {
+        false
+    }
+
+    fn version(&self, _: &str) -> Option<String> {
+        Some(self.0.load(Ordering::Relaxed).to_string())
+    }
+}
 
 /// A broker that remembers what it was told.
 #[derive(Default)]
@@ -43,6 +58,12 @@ impl Link for Arc<Broker> {
         if to == "jammed" {
             return Ok(Delivery::Later("it is jammed".to_owned()));
         }
+        if to == "silent" {
+            return std::future::pending().await;
+        }
+        if to == "narrow" && answer.is_good() {
+            return Ok(Delivery::TooLarge);
+        }
         self.answers.lock().unwrap().push((to.to_owned(), answer.clone()));
         Ok(Delivery::Confirmed)
     }
@@ -52,7 +73,8 @@ struct Plant {
     _home: tempfile::TempDir,
     store: Arc<dyn JobStore>,
     config: BrokerConfig,
-    standing: Standing,
+    standing: Arc<Standing>,
+    models: Serving,
     leaving: CancellationToken,
     broker: Arc<Broker>,
 }
@@ -68,9 +90,11 @@ impl Plant {
             config: BrokerConfig {
                 name: "mes".to_owned(),
                 model: "add".to_owned(),
+                kind: Kind::Redis,
                 ..BrokerConfig::default()
             },
-            standing: Standing::default(),
+            standing: Arc::default(),
+            models: Serving::default(),
             leaving: CancellationToken::new(),
             broker: Arc::default(),
         }
@@ -83,8 +107,9 @@ impl Plant {
             store: &self.store,
             owner: Owner::Anybody,
             bytes_max: 1000,
-            takes_text: &|_| false,
+            models: &self.models,
             leaving: &self.leaving,
+            size_limit: SizeLimit::default(),
             #[cfg(feature = "mqtt")]
             results: None,
         }
@@ -117,8 +142,8 @@ impl Plant {
     /// Does the work of a node.
     async fn work(&self) {
         while let Some(claim) = self.store.claim("add".to_owned(), now(), now() + 1000).await.unwrap() {
-            let answer =
-                lineside_jobs::Answer { status: 200, headers: Vec::new(), body: b"3".as_slice().into() };
+            let body = serde_json::json!({"model_version": self.models.version("add")}).to_string().into();
+            let answer = lineside_jobs::Answer { status: 200, headers: Vec::new(), body };
             self.store.end(claim.ticket, Ended::Succeeded(answer), now()).await.unwrap();
         }
     }
@@ -132,9 +157,8 @@ impl Plant {
 
     /// Tells what is to be told next, to its end.
     async fn tell_next(&self) {
-        let due =
-            self.store.notices(Some("mes".to_owned()), now(), now(), Vec::new(), Vec::new()).await.unwrap();
-        tell(&self.broker, &due.0[0], &self.desk()).await.unwrap();
+        let due = self.store.notices(Some("mes".to_owned()), now(), now(), Vec::new()).await.unwrap();
+        tell(&self.broker, &due.0[0], &AtomicUsize::new(0), &self.desk()).await.unwrap();
     }
 
     async fn jobs(&self) -> usize {
@@ -178,7 +202,7 @@ async fn an_answer_waits_for_a_broker_that_is_gone() {
     let has_answer = |broker: &Broker| !broker.answers.lock().unwrap().is_empty();
     plant.deliver(Vec::new(), has_answer).await;
     let (to, answer) = plant.broker.answers.lock().unwrap().remove(0);
-    assert_eq!((&*to, answer.status, &*answer.body), ("answers", 200, &b"3"[..]));
+    assert_eq!((&*to, answer.status), ("answers", 200));
 
     // Whoever asks again, under the same name, has lost it.
     plant.deliver(vec![message(2, "a", SUM)], has_answer).await;
@@ -229,19 +253,55 @@ async fn a_job_that_runs_again_is_not_answered_with_its_old_error() {
     plant.work().await;
     plant.tell_next().await;
     assert_eq!(plant.broker.answers.lock().unwrap()[0].1.status, 200);
-    let due =
-        plant.store.notices(Some("mes".to_owned()), now(), now(), Vec::new(), Vec::new()).await.unwrap();
+    let due = plant.store.notices(Some("mes".to_owned()), now(), now(), Vec::new()).await.unwrap();
     assert!(due.0.is_empty());
 }
 
-#[test]
-fn an_answer_that_is_too_long_says_where_it_is() {
-    let job = JobId { member: NodeId::from_bytes([1; 16]), number: 7 };
-    let answer = Answer { job: Some(job), status: 200, body: vec![b' '; 1000].into() };
-    assert_eq!(answer.clone().up_to(1000), answer);
-    let short = answer.up_to(999);
-    let text = String::from_utf8(short.body.to_vec()).unwrap();
-    assert!(!short.is_good() && text.contains(&format!("GET /v1/predictions/{job}/output")), "{text}");
+#[tokio::test]
+async fn an_answer_that_is_too_long_says_where_it_is_and_to_which_request_it_belongs() {
+    let plant = Plant::with_room_for(10);
+    let narrow = Message { reply_to: Some("narrow".to_owned()), ..message(1, "a", b"{\"id\":7}") };
+    plant.deliver(vec![narrow], |broker| !broker.acknowledged.lock().unwrap().is_empty()).await;
+    plant.work().await;
+    plant.tell_next().await;
+    let (_, short) = plant.broker.answers.lock().unwrap().remove(0);
+    let document: serde_json::Value = serde_json::from_slice(&short.body).unwrap();
+    let place = format!("GET /v1/predictions/{}/output", short.job.unwrap());
+    assert_eq!((short.status, document["id"].as_u64()), (413, Some(7)));
+    assert!(document["error"].as_str().unwrap().contains(&place), "{document}");
+    assert!(plant.standing.status(&plant.config).warnings[0].contains(&place));
+}
+
+#[tokio::test]
+async fn a_repeated_message_is_one_job_for_each_model_version() {
+    let plant = Plant::with_room_for(10);
+    for (version, jobs) in [(1, 1), (1, 1), (2, 2), (2, 2), (1, 2)] {
+        plant.models.0.store(version, Ordering::Relaxed);
+        let (jobs_before, desk) = (plant.jobs().await, plant.desk());
+        let asked = submit::read(Content::Whole(SUM.into()), &desk).unwrap();
+        let new = submit::new_job(asked, Some(b"a".to_vec()), None, None, &desk);
+        let job = submit::submit(new, submit::WhenFull::Wait, &desk).await.unwrap();
+        assert_eq!((plant.jobs().await, job.status.is_final()), (jobs, jobs == jobs_before));
+        plant.work().await;
+        let answer = plant.store.answer(job.id).await.unwrap().unwrap();
+        assert_eq!(answer.body, format!("{{\"model_version\":\"{version}\"}}"));
+    }
+}
+
+#[tokio::test]
+async fn receivers_that_confirm_nothing_hold_up_no_other() {
+    let plant = Plant::with_room_for(100);
+    let silent = |number: u32, body| Message {
+        reply_to: Some("silent".to_owned()),
+        ..message(number, &number.to_string(), body)
+    };
+    let invalid = (0..40).map(|number| silent(number, b"hello".as_slice()));
+    let valid = (40..80).map(|number| silent(number, SUM));
+    let messages = invalid.chain(valid).chain([message(80, "good", SUM)]).collect();
+    plant.deliver(messages, |broker| broker.acknowledged.lock().unwrap().len() == 81).await;
+    plant.work().await;
+    let lost = plant.deliver(Vec::new(), |broker| !broker.answers.lock().unwrap().is_empty()).await;
+    assert!(lost.is_none(), "{lost:?}");
 }
 
 #[tokio::test]
@@ -257,8 +317,8 @@ async fn what_is_no_request_is_told_and_does_not_hold_up_the_next() {
 async fn however_much_cannot_be_told_the_next_message_is_taken() {
     let plant = Plant::with_room_for(10);
     let jammed = |number| Message { reply_to: Some("jammed".to_owned()), ..message(number, "a", b"hello") };
-    let messages = (0..STORED_MAX as u32).map(jammed).chain([message(99, "b", SUM)]).collect();
-    plant.deliver(messages, |broker| broker.acknowledged.lock().unwrap().len() == STORED_MAX + 1).await;
+    let messages = (0..40).map(jammed).chain([message(99, "b", SUM)]).collect();
+    plant.deliver(messages, |broker| broker.acknowledged.lock().unwrap().len() == 41).await;
     assert_eq!(plant.broker.acknowledged.lock().unwrap().pop(), Some((99, Verdict::Taken)));
 }
 

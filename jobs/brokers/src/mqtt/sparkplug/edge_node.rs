@@ -53,7 +53,7 @@ pub(super) enum Reaction {
     Say(Vec<Message>),
     /// The model is to run with this request.
     Run { model: String, request: String },
-    /// The connection is to end, with the last will, for this reason.
+    /// The connection is to end, after NDEATH, for this reason.
     Leave(&'static str),
 }
 

@@ -2,10 +2,9 @@
 
 use lineside_jobs::{JobStore, Limits, Owner, SqliteStore};
 use lineside_wire::NodeId;
-use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::standing::Standing;
+use crate::session::{SizeLimit, tests::Serving};
 
 #[tokio::test]
 async fn requests_that_find_no_room_are_told_and_do_not_pile_up() {
@@ -20,15 +19,17 @@ async fn requests_that_find_no_room_are_told_and_do_not_pile_up() {
         sparkplug: Some("leipzig".to_owned()),
         ..BrokerConfig::default()
     };
-    let (standing, leaving, owner) = (Standing::default(), CancellationToken::new(), Owner::Anybody);
+    let (standing, leaving, owner) = (Arc::default(), CancellationToken::new(), Owner::Anybody);
+    let models = Serving::default();
     let desk = Desk {
         config: &config,
         standing: &standing,
         store: &store,
         owner,
         bytes_max: 1000,
-        takes_text: &|_| false,
+        models: &models,
         leaving: &leaving,
+        size_limit: SizeLimit::default(),
         results: None,
     };
     let mut keeper = Keeper {

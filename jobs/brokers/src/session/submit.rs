@@ -1,0 +1,172 @@
+//! Finds or stores the job of a message.
+//!
+//! A repeated message is the same job, unless that job's result is from another model version than the one that serves now.
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use aws_lc_rs::digest;
+use bytes::Bytes;
+use lineside_jobs::{Job, NewJob, Status, StoreError, Webhook};
+use tokio::time::{Instant, sleep};
+
+use super::{Answer, Desk, STORE_AGAIN, after, now, response::with_id};
+use crate::{
+    Kind, field,
+    hex::to_hex,
+    request::{self, Asked, Content},
+};
+
+/// How long a repeated message waits to learn the serving version: brokers redeliver right at the start, before the models
+/// are listed. After that, it runs again.
+const VERSION_WITHIN: Duration = Duration::from_secs(10);
+
+/// How often the version is asked for meanwhile.
+const VERSION_AGAIN: Duration = Duration::from_millis(100);
+
+/// The topic of the problem that the store takes nothing.
+const STORE: &str = "store";
+
+/// What happens to a message for which the store has no room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WhenFull {
+    Wait,
+    Fail,
+}
+
+/// The request in a message, or the error response to it.
+pub(super) fn read(content: Content, desk: &Desk<'_>) -> Result<Asked, Answer> {
+    let model = &desk.config.model;
+    let source = content.source_of_id();
+    request::read(model, content, desk.bytes_max, desk.models.takes_text(model)).map_err(|unfit| {
+        desk.standing.refused.fetch_add(1, Relaxed);
+        tracing::warn!(broker = desk.config.name, why = %unfit, "a message is not a request");
+        let (status, body) = unfit.answer();
+        with_id(Answer { job: None, status, body }, &source)
+    })
+}
+
+/// Makes a job of a request that nobody acknowledges, nor sends again: however often it comes, each one runs.
+///
+/// # Errors
+/// It is no request; the answer says why.
+pub(crate) async fn ask(body: Bytes, reply_to: String, desk: &Desk<'_>) -> Result<(), Answer> {
+    let job = new_job(read(Content::Whole(body), desk)?, None, Some(reply_to), None, desk);
+    let _waits_instead_of_failing =
+        submit(NewJob { idempotency_key: None, ..job }, WhenFull::Wait, desk).await;
+    Ok(())
+}
+
+pub(super) fn new_job(
+    asked: Asked,
+    id: Option<Vec<u8>>,
+    reply_to: Option<String>,
+    expires_in: Option<Duration>,
+    desk: &Desk<'_>,
+) -> NewJob {
+    let Asked { request, priority, id: own_id } = asked;
+    let id = id.or_else(|| own_id.map(String::into_bytes));
+    // Some senders give all messages one id: only the same message under it is the same job.
+    let key = id.map(|id| {
+        let mut key = digest::Context::new(&digest::SHA256);
+        let reply_to = reply_to.as_deref().unwrap_or_default();
+        let texts = [&desk.config.name, reply_to, &request.target].map(str::as_bytes);
+        for part in texts.into_iter().chain([&*id, &*request.body]) {
+            key.update(&part.len().to_le_bytes());
+            key.update(part);
+        }
+        to_hex(key.finish().as_ref())
+    });
+    let broker = Some(desk.config.name.clone());
+    NewJob {
+        owner: desk.owner,
+        model: desk.config.model.clone(),
+        request,
+        priority,
+        cancel_at: expires_in.map(after),
+        idempotency_key: key,
+        webhook: reply_to.map(|url| Webhook { url, broker, at_end: true, ..Webhook::default() }),
+        ..NewJob::default()
+    }
+}
+
+/// The job that answers a request: a new one, or the one that it has had before.
+///
+/// # Errors
+/// The store is full, with [`WhenFull::Fail`].
+pub(super) async fn submit(mut new: NewJob, when_full: WhenFull, desk: &Desk<'_>) -> Result<Job, StoreError> {
+    let mut job = store(&new, when_full, desk).await?;
+    if job.status == Status::Succeeded {
+        let serving = serving_version(desk).await;
+        if serving.is_none() || version_of(&job, desk).await != serving {
+            // Under this version, the message is one job again.
+            let key = new.idempotency_key.take().zip(serving.as_ref());
+            new.idempotency_key = key.map(|(key, version)| format!("{key}@{version}"));
+            job = store(&new, when_full, desk).await?;
+            // The version changed once more while that job was queued, or it is a pipeline's, which no result matches.
+            if job.status == Status::Succeeded
+                && version_of(&job, desk).await.is_some_and(|version| Some(version) != serving)
+            {
+                new.idempotency_key = None;
+                job = store(&new, when_full, desk).await?;
+            }
+        }
+    }
+    desk.standing.taken.fetch_add(1, Relaxed);
+    Ok(run_again(job, desk).await)
+}
+
+async fn serving_version(desk: &Desk<'_>) -> Option<String> {
+    let deadline = Instant::now() + VERSION_WITHIN;
+    loop {
+        let version = desk.models.version(&desk.config.model);
+        if version.is_some() || deadline <= Instant::now() {
+            return version;
+        }
+        sleep(VERSION_AGAIN).await;
+    }
+}
+
+/// The model version that a job's result names.
+async fn version_of(job: &Job, desk: &Desk<'_>) -> Option<String> {
+    let answer = desk.store.answer(job.id).await.ok()??;
+    field::top_level(&answer.body, "model_version")?.as_str().map(str::to_owned)
+}
+
+/// Stores a job, however long that takes: until then the broker keeps the message.
+async fn store(job: &NewJob, when_full: WhenFull, desk: &Desk<'_>) -> Result<Job, StoreError> {
+    let mut is_logged = false;
+    loop {
+        let error = match desk.store.submit(job.clone(), now()).await {
+            Err(error) if when_full == WhenFull::Wait || !matches!(error, StoreError::Full(_)) => error,
+            stored => {
+                desk.standing.problem(STORE, None);
+                return stored;
+            }
+        };
+        let risk = match desk.config.kind {
+            Kind::Mqtt | Kind::Mqtt3 => {
+                ". The broker drops those beyond its queue limit (max_queued_messages in Mosquitto)"
+            }
+            Kind::Folder | Kind::RabbitMq | Kind::Redis | Kind::Kafka => "",
+        };
+        desk.standing.problem(STORE, Some(format!("messages wait: {error}{risk}")));
+        if !std::mem::replace(&mut is_logged, true) {
+            tracing::warn!(broker = desk.config.name, %error, "a message waits for the job store");
+        }
+        sleep(STORE_AGAIN).await;
+    }
+}
+
+/// Has a job run again that came to nothing: whoever sends its message again wants more than to hear that once more.
+async fn run_again(job: Job, desk: &Desk<'_>) -> Job {
+    if !matches!(job.status, Status::Failed | Status::Canceled) {
+        return job;
+    }
+    match desk.store.retry(job.id, now()).await {
+        Ok(again) => again.unwrap_or(job),
+        Err(error) => {
+            tracing::warn!(job = %job.id, %error, "a resubmitted job cannot be retried");
+            job
+        }
+    }
+}
