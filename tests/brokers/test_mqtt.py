@@ -9,7 +9,7 @@ import time
 import paho.mqtt.client as mqtt
 import pytest
 from harness import ROOT
-from member import BrokerMember, add, add_many, assert_replaced, sum_of
+from member import BrokerMember, add, add_many, assert_replaced, picture, sum_of
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 from servers import PASSWORD, USER, Mosquitto
@@ -229,6 +229,31 @@ def test_a_repeated_request_gets_the_result_of_the_serving_version(default_mosqu
         (tmp_path / "next").rename(tmp_path / "models/add/2")
         press.wait_until(lambda: press.call("/v2/models/add/infer", json.loads(add(1, 2)))["model_version"] == "2")
         assert [ask(), ask()] == [("2", 2)] * 2
+        sender.close()
+
+
+def test_a_repeated_request_is_one_job_until_the_settings_change(default_mosquitto, tmp_path):
+    red = picture(255, 0, 0)
+    with BrokerMember(tmp_path, [source(default_mosquitto) | {"model": "color"}]) as press:
+        press.wait_for_brokers()
+        sender = Sender(default_mosquitto.port, "mes", "mqtt/result")
+
+        def ask():
+            sender.heard.clear()
+            sender.ask(red, "mqtt/infer", correlation=b"part-7")
+            return json.loads(press.wait_until(lambda: sender.heard)[0].payload)["verdict"], press.stored()
+
+        assert ask() == ("NOK", 1)
+        press.kill()
+        press.start()
+        press.wait_for_brokers()
+        assert ask() == ("NOK", 1)
+        settings = tmp_path / "models/color/model.toml"
+        settings.write_text(settings.read_text().replace('ok = ["green"]', 'ok = ["red"]'))
+        press.wait_until(lambda: press.post("/v2/models/color/predict", red).json().get("verdict") == "OK")
+        press.wait_until(lambda: ask()[0] == "OK")
+        stored = press.stored()
+        assert ask() == ("OK", stored)
         sender.close()
 
 

@@ -9,12 +9,14 @@ use std::{
     time::Duration,
 };
 
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderName, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
-use lineside_brokers::Models;
+use lineside_brokers::{MODEL_IDENTITY, Models};
 use lineside_gateway_core::{
     auth::{Caller, Who},
     body::OutBody,
@@ -23,7 +25,7 @@ use lineside_gateway_core::{
     headers, models,
 };
 use lineside_jobs::{Answer, Job, Outcome, Owner, Request, Runner, Work};
-use lineside_wire::EngineInfo;
+use lineside_wire::{EngineInfo, ModelInfo, TaskInfo};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{Jobs, auto_route, now, webhook};
@@ -138,19 +140,37 @@ async fn cancel_revoked(gateway: &Gateway, jobs: &Jobs) {
 /// The models as folders and brokers see them.
 struct ServedModels<'a>(&'a Gateway);
 
+impl ServedModels<'_> {
+    fn with<T>(&self, model: &str, read: impl FnOnce(&ModelInfo) -> Option<T>) -> Option<T> {
+        let listed = self.0.models_for(model);
+        models::find(&listed, model, None).ok().filter(|served| models::takes_requests(served)).and_then(read)
+    }
+}
+
 impl Models for ServedModels<'_> {
     fn takes_text(&self, model: &str) -> bool {
         auto_route::takes_text(&self.0.models_for(model), model)
     }
 
     fn version(&self, model: &str) -> Option<String> {
-        let listed = self.0.models_for(model);
-        let served =
-            models::find(&listed, model, None).ok().filter(|served| models::takes_requests(served))?;
-        // The models of a pipeline's steps change without its version, so no stored result may match.
-        let is_pipeline =
-            served.engine.as_ref().is_some_and(|engine| engine.provider == EngineInfo::PIPELINE);
-        Some(if is_pipeline { EngineInfo::PIPELINE.to_owned() } else { served.version.to_string() })
+        self.with(model, |served| Some(served.version.to_string()))
+    }
+
+    fn identity(&self, model: &str) -> Option<String> {
+        self.with(model, |served| {
+            // The models of a pipeline's steps change without it, and an upstream's files are unknown.
+            let engine = served
+                .engine
+                .as_ref()
+                .filter(|engine| engine.provider != EngineInfo::PIPELINE && !engine.sha256.is_empty())?;
+            // A list may lack a task's details, or have only the start of a long value.
+            let is_whole = |task: &TaskInfo| {
+                task.output.is_some() && !task.settings.iter().any(|setting| setting.value.ends_with("..."))
+            };
+            engine.tasks.iter().all(is_whole).then_some(())?;
+            let parts = (&served.version, &served.inputs, &served.outputs, &engine.sha256, &engine.tasks);
+            Some(URL_SAFE_NO_PAD.encode(digest(&SHA256, &serde_json::to_vec(&parts).ok()?)))
+        })
     }
 }
 
@@ -227,6 +247,8 @@ impl Work for JobRuns {
                 Owner::Anybody | Owner::Certificate(_) => Who::Internal { owner, is_operator: false },
             };
             let (caller, timeout) = (Caller::internal(who), jobs.config.load().run_max);
+            let identity = || ServedModels(&gateway).identity(&model);
+            let before = identity();
             let answered = async {
                 let response = match auto_route::resolve(&gateway, &model, version.as_deref(), request).await
                 {
@@ -237,7 +259,12 @@ impl Work for JobRuns {
                 stored(response).await
             };
             match answered.await {
-                Ok(answer) => outcome(answer),
+                Ok(mut answer) => {
+                    // If the model changed meanwhile, either may have run.
+                    let ran = before.filter(|before| identity().as_ref() == Some(before));
+                    answer.headers.extend(ran.map(|ran| (MODEL_IDENTITY.to_owned(), ran)));
+                    outcome(answer)
+                }
                 // Another attempt may be spared it.
                 Err(error) => Outcome::Unlucky { answer: internal_error(&error), retry_after: None },
             }

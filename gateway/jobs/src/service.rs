@@ -227,7 +227,8 @@ pub(super) fn as_it_was(
     let lineside_jobs::Answer { status, headers, body } = answer;
     let room = shared.bodies.reserve(body.len())?;
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let headers = headers.into_iter().filter_map(|(name, value)| {
+    let headers = headers.into_iter().filter(|(name, _)| name != lineside_brokers::MODEL_IDENTITY);
+    let headers = headers.filter_map(|(name, value)| {
         Some((HeaderName::try_from(name).ok()?, HeaderValue::try_from(value).ok()?))
     });
     let headers = headers.collect();

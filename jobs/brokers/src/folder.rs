@@ -49,7 +49,6 @@ use crate::{
 use claims::BEAT;
 use sight::Sight;
 use source::Source;
-use watch::Lane;
 
 /// Shortest time between two scans, unless an event asks for one.
 const SCAN_EVERY: Duration = Duration::from_millis(500);
@@ -60,9 +59,6 @@ const RECALL_EVERY: Duration = Duration::from_millis(50);
 /// Polling rests so many times as long as it took: a scan of 100,000 files on another machine takes seconds.
 const REST: u32 = 10;
 
-/// The priority of a file that overtakes a backlog: behind every request that names one, ahead of all others.
-const EXPRESS_PRIORITY: u8 = u8::MAX;
-
 /// The threads for one folder, as long as its member lives: a drive that hangs holds these alone, however often it is
 /// connected again. Each kind of work has its own, so that a long scan or a large file delays no other.
 #[derive(Clone, Debug, Default)]
@@ -72,6 +68,7 @@ pub(crate) struct Workers {
     requests: FileWorker,
     results: FileWorker,
     recalls: FileWorker,
+    audits: FileWorker,
 }
 
 /// The files of one folder.
@@ -84,13 +81,8 @@ struct Shared {
     /// A file may have become ready, or a lane may have room.
     may_take: Notify,
     needs_scan: Notify,
+    has_scanned: Notify,
     has_moved: Notify,
-}
-
-/// A file on its way to the job store.
-pub(crate) struct Receipt {
-    source: Source,
-    lane: Lane,
 }
 
 /// Finds the folder, and starts watching it.
@@ -108,6 +100,7 @@ pub(crate) async fn connect(
         workers: workers.clone(),
         may_take: Notify::new(),
         needs_scan: Notify::new(),
+        has_scanned: Notify::new(),
         has_moved: Notify::new(),
     }));
     folder.find().await?;
@@ -122,6 +115,7 @@ pub(crate) async fn connect(
             ended = watched.scan() => ended,
             ended = watched.take(found) => ended,
             ended = watched.recall() => ended,
+            ended = watched.audit() => ended,
         };
         lost
     });
@@ -176,6 +170,7 @@ impl Folder {
             let began = Instant::now();
             self.run(&self.0.workers.scans, Sight::scan).await?;
             self.0.may_take.notify_one();
+            self.0.has_scanned.notify_one();
             let took = began.elapsed();
             // Events that keep asking for scans must not take a whole core.
             sleep(took).await;
@@ -184,7 +179,7 @@ impl Folder {
     }
 
     /// Reads the files whose turn it is.
-    async fn take(&self, found: Sender<Message<Receipt>>) -> Result<Infallible, Lost> {
+    async fn take(&self, found: Sender<Message<Source>>) -> Result<Infallible, Lost> {
         loop {
             // No file is claimed that would only wait here.
             let room = found.reserve().await.map_err(lost)?;
@@ -193,13 +188,14 @@ impl Folder {
                 self.0.may_take.notified().await;
                 continue;
             };
-            let lane = file.lane;
+            let changed = file.stamp.changed.0;
             let taken =
                 self.run(&self.0.workers.requests, move |sight, now| Ok(sight.take(&file, now))).await?;
             let Some((source, content)) = taken else { continue };
             let to = source.to_text();
-            let (id, receipt) = (Some(to.clone().into_bytes()), Receipt { source, lane });
-            room.send(Message { content, receipt, id, reply_to: Some(to), expires_in: None });
+            // A file that is moved back has a new status change time, and so a new job.
+            let id = Some(format!("{to} {changed}").into_bytes());
+            room.send(Message { content, receipt: source, id, reply_to: Some(to), expires_in: None });
         }
     }
 
@@ -220,24 +216,44 @@ impl Folder {
             sleep(RECALL_EVERY.max(began.elapsed() * REST)).await;
         }
     }
+
+    /// Compares the results that were there before with their files: times alone prove nothing. A failure here ends no
+    /// connection, since new files are served all the same.
+    async fn audit(&self) -> Result<Infallible, Lost> {
+        let worker = &self.0.workers.audits;
+        for name in self.run(worker, |sight, _| Ok(sight.last_moved())).await.unwrap_or_default() {
+            let _is_left_alone = self.run(worker, move |sight, now| sight.adopt(&name, now)).await;
+            self.0.has_moved.notify_one();
+        }
+        loop {
+            let next = lock(&self.0.sight.audits).pop_last();
+            let Some((is_suspect, _, name)) = next else {
+                self.0.has_scanned.notified().await;
+                continue;
+            };
+            let began = Instant::now();
+            if let Err(error) = self.run(worker, move |sight, now| sight.audit(&name, now)).await {
+                tracing::debug!(broker = self.0.sight.config.name, %error, "a result cannot be verified");
+            }
+            if !is_suspect {
+                sleep(began.elapsed() * REST).await;
+            }
+        }
+    }
 }
 
 impl Link for Folder {
-    type Receipt = Receipt;
+    type Receipt = Source;
 
     const CAN_REQUEUE: bool = true;
 
-    fn priority(receipt: &Receipt) -> u8 {
-        if receipt.lane == Lane::Express { EXPRESS_PRIORITY } else { 0 }
-    }
-
-    async fn acknowledge(&self, receipt: Receipt, verdict: Verdict) -> Result<(), Lost> {
+    async fn acknowledge(&self, source: Source, verdict: Verdict) -> Result<(), Lost> {
         // Any other file stays claimed until it has its result.
         if verdict != Verdict::Requeue {
             return Ok(());
         }
         let give_back = move |sight: &Sight, now| {
-            sight.give_back(&receipt.source, now);
+            sight.give_back(&source, now);
             Ok(())
         };
         self.run(&self.0.workers.requests, give_back).await
@@ -253,15 +269,19 @@ impl Link for Folder {
         let Some(source) = Source::from_text(to) else {
             return Ok(Delivery::Impossible(format!("{to:?} names no file")));
         };
-        let answer = answer.clone();
+        let (answer, name) = (answer.clone(), source.name.clone());
         let finished =
             self.run(&self.0.workers.results, move |sight, now| sight.finish(&source, &answer, now)).await;
         self.0.may_take.notify_one();
         self.0.has_moved.notify_one();
-        let Err(error) = finished else { return Ok(Delivery::Confirmed) };
-        // One result that cannot be written says nothing of the others, as long as the folder is there.
-        self.find().await?;
-        Ok(Delivery::Later(format!("no result can be written: {error}")))
+        match finished {
+            Ok(delivery) => Ok(delivery),
+            // One result that cannot be written says nothing of the others, as long as the folder is there.
+            Err(error) => {
+                let name = name.to_string_lossy().replace(char::is_control, "?");
+                self.find().await.map(|()| Delivery::Later(format!("{name} cannot get its result: {error}")))
+            }
+        }
     }
 }
 

@@ -30,7 +30,13 @@ pub trait Models: Sync {
 
     /// The version that serves a request without one, as responses name it in `model_version`; `None` while unknown.
     fn version(&self, model: &str) -> Option<String>;
+
+    /// What identifies that version's files and settings; `None` if nothing does, so that no stored result is reused.
+    fn identity(&self, model: &str) -> Option<String>;
 }
+
+/// The header of a stored response that has the [`Models::identity`] of the model that ran.
+pub const MODEL_IDENTITY: &str = "lineside-model-identity";
 
 /// The ways in and out of one member.
 #[derive(Debug)]

@@ -54,6 +54,6 @@ mod session;
 mod standing;
 
 pub use config::{BrokerConfig, Finished, Kind, SaslMechanism};
-pub use keeper::{Brokers, Member, Models};
+pub use keeper::{Brokers, MODEL_IDENTITY, Member, Models};
 pub use request::AUTO_ROUTE;
 pub use standing::BrokerStatus;

@@ -88,6 +88,8 @@ pub(crate) enum Delivery {
     Nobody,
     /// Not now, for this reason; others can go.
     Later(String),
+    /// Not now; its source reports why, and sends the message again.
+    Repeated,
     /// It is above the broker's size limit; a shorter one may go.
     TooLarge,
     /// It never can, for this reason.
@@ -106,11 +108,6 @@ pub(crate) trait Link {
 
     /// Whether a message can be given back. Otherwise it stays in memory, unacknowledged, while the store is full.
     const CAN_REQUEUE: bool = false;
-
-    /// The priority of a message whose request names none.
-    fn priority(_receipt: &Self::Receipt) -> u8 {
-        0
-    }
 
     /// Acknowledges a message.
     async fn acknowledge(&self, receipt: Self::Receipt, verdict: Verdict) -> Result<(), Lost>;

@@ -55,7 +55,7 @@ pub(super) struct Moved {
     source: Source,
     to: OsString,
     stamp: Stamp,
-    pub(super) looks_complete: bool,
+    pub(super) completeness: Completeness,
 }
 
 /// A result on the disk.
@@ -166,9 +166,23 @@ impl Results {
             files::remove(&self.directory.join(result_name(&source.name)))?;
         }
         fs::rename(self.directory.join(&source.name), self.directory.join(&to))?;
-        let looks_complete =
-            file.bytes.is_some_and(|bytes| Completeness::of(&bytes) == Completeness::Complete);
-        Ok(Outcome::Moved(Moved { source: source.clone(), to, stamp: file.stamp, looks_complete }))
+        let completeness = file.bytes.as_deref().map_or(Completeness::Unknown, Completeness::of);
+        Ok(Outcome::Moved(Moved { source: source.clone(), to, stamp: file.stamp, completeness }))
+    }
+
+    /// Reconstructs from its result how a file in `done` or `failed` was moved.
+    pub(super) fn moved(&self, to: &OsStr) -> io::Result<Option<Moved>> {
+        let Some(sha256) = self.stored(to)?.and_then(|result| result.sha256) else { return Ok(None) };
+        let (stamp, completeness) = match files::read(&self.directory, to, self.bytes_max)? {
+            Some(file) if file.sha256.as_ref() == Some(&sha256) => {
+                (file.stamp, file.bytes.as_deref().map_or(Completeness::Unknown, Completeness::of))
+            }
+            // No file has this stamp, so the next recall finds the change.
+            _ => (Stamp::default(), Completeness::Truncated),
+        };
+        let name: PathBuf = Path::new(to).iter().skip(1).collect();
+        let source = Source::new(name.as_os_str(), stamp, Some(sha256));
+        Ok(Some(Moved { source, to: to.to_owned(), stamp, completeness }))
     }
 
     /// If a moved file has changed, removes its result and moves it back. Returns whether it is still as it was moved.

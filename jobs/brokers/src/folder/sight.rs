@@ -1,8 +1,10 @@
 //! Carries out what `watch` decides for one folder. All methods block on the disk, and none holds the lock of `watch` then.
 
 use std::{
-    ffi::OsStr,
+    collections::BTreeSet,
+    ffi::{OsStr, OsString},
     io,
+    path::Path,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -17,16 +19,22 @@ use super::{
     source::{Freshness, Source, Stamp, is_ignored, result_name},
     watch::{Candidate, Change, Watch, Writer},
 };
-use crate::{BrokerConfig, Finished, request::Content, session::Answer, standing::Standing};
-
-/// When a file is retried that cannot be claimed or read.
-const RETRY_FAILED: Duration = Duration::from_secs(10);
+use crate::{
+    BrokerConfig, Finished,
+    request::Content,
+    session::{Answer, Delivery},
+    standing::Standing,
+};
 
 /// When a file is checked again that another member has claimed.
 const RETRY_CLAIMED: Duration = Duration::from_secs(1);
 
 /// How long a moved file is followed whose writer may not have finished.
 const FOLLOW_FOR: Duration = Duration::from_secs(3600);
+
+/// The same for a file that seems closed, in a format without an end marker: a recall's own rename looks like a close.
+/// It is shorter, so that many such files do not displace the others.
+const FOLLOW_CLOSED_FOR: Duration = Duration::from_secs(600);
 
 /// Most moved files that are followed: each is polled many times a second.
 const FOLLOWED_MAX: usize = 256;
@@ -40,6 +48,8 @@ pub(super) struct Sight {
     pub(super) events: io::Result<Events>,
     /// Files that were moved, and until when they are followed.
     pub(super) followed: Mutex<Vec<(Instant, Moved)>>,
+    /// Files whose results are still to be compared by hash. The last is next: one whose times are suspect, or the newest.
+    pub(super) audits: Mutex<BTreeSet<(bool, u64, OsString)>>,
     results: Results,
     standing: Arc<Standing>,
     bytes_max: usize,
@@ -67,6 +77,7 @@ impl Sight {
             claims: Claims::new(config.directory(), member),
             events: Events::new(),
             followed: Mutex::default(),
+            audits: Mutex::default(),
             standing,
             bytes_max,
         }
@@ -117,6 +128,9 @@ impl Sight {
             {
                 self.invalidate(name, stamp, change == Change::Written);
             }
+            if change == Change::Possible && (is_done || result == Some(Freshness::Unknown)) {
+                lock(&self.audits).insert((!is_done, stamp.modified, name.clone()));
+            }
         }
         let stuck = lock(&self.watch).end_scan(began);
         report::scan(&self.standing, &self.config, &listing, &stuck);
@@ -154,6 +168,17 @@ impl Sight {
         }
     }
 
+    /// Removes a result that belongs to other bytes, without waiting for its file's turn.
+    pub(super) fn audit(&self, name: &OsStr, now: Instant) -> io::Result<()> {
+        // A file that is being written is verified at its turn.
+        if let Some(file) = files::read(self.config.directory(), name, self.bytes_max)?
+            && !self.results.verify(name, &file)?
+        {
+            lock(&self.watch).retry(name, now);
+        }
+        Ok(())
+    }
+
     /// Claims and reads a file, if it needs a job from this member now.
     pub(super) fn take(&self, file: &Candidate, now: Instant) -> Option<(Source, Content)> {
         let claim = Source::new(&file.name, file.stamp, None);
@@ -168,16 +193,16 @@ impl Sight {
         let mut watch = lock(&self.watch);
         match taken {
             Ok(Take::Job(source, content)) => {
-                watch.occupy(&file.name, source.to_text(), file.lane, now);
+                watch.occupy(source.to_text(), file.lane, now);
                 return Some((source, content));
             }
             Ok(Take::Done) => watch.resolve(&file.name),
             Ok(Take::Claimed) => {
                 watch.resolve(&file.name);
-                watch.retry(&file.name, now + RETRY_CLAIMED, None);
+                watch.retry(&file.name, now + RETRY_CLAIMED);
             }
-            Ok(Take::NotBefore(at)) => watch.retry(&file.name, at, None),
-            Err(error) => watch.retry(&file.name, now + RETRY_FAILED, Some(error.to_string())),
+            Ok(Take::NotBefore(at)) => watch.retry(&file.name, at),
+            Err(error) => watch.fail(&file.name, error.to_string(), now),
         }
         None
     }
@@ -208,33 +233,73 @@ impl Sight {
         self.claims.release(source);
         let mut watch = lock(&self.watch);
         watch.vacate(&source.to_text());
-        watch.retry(&source.name, now, None);
+        watch.retry(&source.name, now);
     }
 
     /// Writes the result of a job.
-    pub(super) fn finish(&self, source: &Source, answer: &Answer, now: Instant) -> io::Result<()> {
+    pub(super) fn finish(&self, source: &Source, answer: &Answer, now: Instant) -> io::Result<Delivery> {
         let writer = {
             let mut watch = lock(&self.watch);
             // A result that cannot be written must not hold up other files.
             watch.vacate(&source.to_text());
             watch.writer(&source.name)
         };
-        let outcome = self.results.finish(source, answer)?;
+        let outcome = match self.results.finish(source, answer) {
+            Ok(outcome) => outcome,
+            // The file outlasts its job, so it is the file that is retried.
+            Err(error) if matches!(files::stamp(self.config.directory(), &source.name), Ok(Some(_))) => {
+                lock(&self.watch).fail(&source.name, format!("its result cannot be written: {error}"), now);
+                return Ok(Delivery::Repeated);
+            }
+            Err(error) => return Err(error),
+        };
         self.claims.release(source);
         match outcome {
             Outcome::Written => lock(&self.watch).resolve(&source.name),
             // The bytes may have changed without an event or a new stamp.
-            Outcome::Superseded => lock(&self.watch).retry(&source.name, now + self.config.settle, None),
+            Outcome::Superseded => lock(&self.watch).retry(&source.name, now + self.config.settle),
             Outcome::Moved(moved) => {
-                let may_go_on =
-                    writer == Writer::Open || (writer == Writer::Unknown && !moved.looks_complete);
                 let mut watch = lock(&self.watch);
                 watch.resolve(&source.name);
                 // On a network drive, it may be moved back with the same stamp before a scan has missed it.
-                watch.retry(&source.name, now + self.config.settle, None);
+                watch.retry(&source.name, now + self.config.settle);
                 drop(watch);
-                self.follow(now + if may_go_on { FOLLOW_FOR } else { self.config.settle }, moved);
+                let follow_for = match (writer, moved.completeness) {
+                    (Writer::Closed | Writer::Unknown, Completeness::Complete) => self.config.settle,
+                    (Writer::Closed, Completeness::Unknown) => FOLLOW_CLOSED_FOR,
+                    _ => FOLLOW_FOR,
+                };
+                self.follow(now + follow_for, moved);
             }
+        }
+        Ok(Delivery::Confirmed)
+    }
+
+    /// The files that were moved last before this connection, unless they changed long after that.
+    pub(super) fn last_moved(&self) -> Vec<OsString> {
+        let mut moved = BTreeSet::new();
+        for place in
+            [files::DONE, files::FAILED].into_iter().filter(|_| self.config.finished == Finished::Move)
+        {
+            let listing = files::list(&self.config.directory().join(place), DEPTH_MAX, ENTRIES_MAX, |_| {});
+            let files = listing.unwrap_or_default().files;
+            for (name, file) in &files {
+                let Some(result) = files.get(&result_name(name)) else { continue };
+                if file.changed.0.abs_diff(result.changed.0) <= FOLLOW_FOR.as_secs() {
+                    moved.insert((file.changed, Path::new(place).join(name).into_os_string()));
+                }
+            }
+        }
+        moved.into_iter().rev().take(FOLLOWED_MAX).map(|(_, name)| name).collect()
+    }
+
+    /// Follows such a file again, if it has changed or does not look complete.
+    pub(super) fn adopt(&self, name: &OsStr, now: Instant) -> io::Result<()> {
+        if let Some(moved) =
+            self.results.moved(name)?.filter(|moved| moved.completeness != Completeness::Complete)
+        {
+            let is_truncated = moved.completeness == Completeness::Truncated;
+            self.follow(now + if is_truncated { FOLLOW_FOR } else { FOLLOW_CLOSED_FOR }, moved);
         }
         Ok(())
     }

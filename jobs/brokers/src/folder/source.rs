@@ -92,7 +92,7 @@ impl Freshness {
 
 /// The file that a job was made of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Source {
+pub(crate) struct Source {
     pub(super) name: OsString,
     pub(super) length: u64,
     pub(super) modified: u64,

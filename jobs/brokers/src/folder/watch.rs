@@ -4,7 +4,8 @@
 //! stamp has been stable for `settle`.
 //!
 //! Only a few files are jobs at a time, so that a backlog stays in the folder, where all members can reach it. The *regular*
-//! lane takes the oldest file. While it is full, the *express* lane takes the newest, ahead of the backlog.
+//! lane takes the oldest file. While it is full, the *express* lane takes the newest, ahead of the backlog. Neither has a
+//! priority among jobs, which would let a burst of files starve other models.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -25,6 +26,10 @@ const NEW_FOR: Duration = Duration::from_secs(30);
 
 /// When a job frees its place without a response: another member may have taken it over.
 const PLACE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Shortest and longest wait before a file that has failed is retried. Each retry may run the model again.
+const RETRY_MIN: Duration = Duration::from_secs(10);
+const RETRY_MAX: Duration = Duration::from_secs(300);
 
 /// The multiple of `settle` for which a writer that has evidently not finished may pause.
 const PAUSE_SETTLES: u32 = 5;
@@ -92,7 +97,7 @@ struct Entry {
     seen_at: Instant,
     /// Its first change since it last had a result.
     pending_since: Option<Instant>,
-    /// Why it could not be taken.
+    /// Why it has no result, until it has one or changes.
     error: Option<String>,
 }
 
@@ -215,11 +220,8 @@ impl Watch {
     }
 
     /// Records that a file is on its way to the job store.
-    pub(super) fn occupy(&mut self, name: &OsStr, address: String, lane: Lane, now: Instant) {
+    pub(super) fn occupy(&mut self, address: String, lane: Lane, now: Instant) {
         self.places.insert(address, (lane, now));
-        if let Some(entry) = self.files.get_mut(name) {
-            entry.error = None;
-        }
     }
 
     /// Records that a job has ended, or was never stored.
@@ -235,10 +237,18 @@ impl Watch {
     }
 
     /// Has a file taken again later, unless it has changed and has a new turn already.
-    pub(super) fn retry(&mut self, name: &OsStr, at: Instant, error: Option<String>) {
+    pub(super) fn retry(&mut self, name: &OsStr, at: Instant) {
         if let Some(entry) = self.files.get_mut(name).filter(|entry| entry.state == State::Taken) {
-            (entry.state, entry.error) = (State::Waiting(at), error);
+            entry.state = State::Waiting(at);
         }
+    }
+
+    /// Reports a file that cannot be read or cannot get its result, and retries it with a backoff.
+    pub(super) fn fail(&mut self, name: &OsStr, error: String, now: Instant) {
+        let Some(entry) = self.files.get_mut(name) else { return };
+        entry.error = Some(error);
+        let wait = now.saturating_duration_since(entry.changed_at).clamp(RETRY_MIN, RETRY_MAX);
+        self.retry(name, now + wait);
     }
 
     pub(super) fn writer(&self, name: &OsStr) -> Writer {

@@ -135,7 +135,11 @@ pub(super) async fn tell<L: Link>(
     let again_at = match &delivery {
         Delivery::Nobody if notice.attempt < TRIES_MAX => Some(after(AGAIN)),
         Delivery::Later(_) => Some(after(LATER)),
-        Delivery::Confirmed | Delivery::Nobody | Delivery::TooLarge | Delivery::Impossible(_) => None,
+        Delivery::Confirmed
+        | Delivery::Repeated
+        | Delivery::Nobody
+        | Delivery::TooLarge
+        | Delivery::Impossible(_) => None,
     };
     let is_reported = delivery == Delivery::Nobody && again_at.is_some() && notice.attempt > 1;
     if !is_reported {

@@ -110,6 +110,7 @@ pub(super) fn count(delivery: &Delivery, to: &str, is_retried: bool, answer: &An
             standing.answered.fetch_add(1, Relaxed);
             return standing.problem(UNDELIVERED, None);
         }
+        Delivery::Repeated => return,
         Delivery::Later(why) if is_retried => {
             tracing::warn!(broker, job, why, "a response cannot be sent now");
             return standing.problem(UNDELIVERED, Some(format!("a response waits: {why}")));

@@ -1,6 +1,6 @@
 //! Finds or stores the job of a message.
 //!
-//! A repeated message is the same job, unless that job's result is from another model version than the one that serves now.
+//! A repeated message is the same job, unless that job's result is from another model than the one that serves now.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Answer, Desk, STORE_AGAIN, after, now, response::with_id};
 use crate::{
-    Kind, field,
+    Kind, MODEL_IDENTITY, field,
     hex::to_hex,
     request::{self, Asked, Content},
 };
@@ -96,19 +96,20 @@ pub(super) fn new_job(
 pub(super) async fn submit(mut new: NewJob, when_full: WhenFull, desk: &Desk<'_>) -> Result<Job, StoreError> {
     let mut job = store(&new, when_full, desk).await?;
     if job.status == Status::Succeeded {
-        let serving = serving_version(desk).await;
-        if serving.is_none() || version_of(&job, desk).await != serving {
-            // Under this version, the message is one job again.
-            let key = new.idempotency_key.take().zip(serving.as_ref());
-            new.idempotency_key = key.map(|(key, version)| format!("{key}@{version}"));
-            job = store(&new, when_full, desk).await?;
-            // The version changed once more while that job was queued, or it is a pipeline's, which no result matches.
-            if job.status == Status::Succeeded
-                && version_of(&job, desk).await.is_some_and(|version| Some(version) != serving)
-            {
-                new.idempotency_key = None;
-                job = store(&new, when_full, desk).await?;
+        let version = serving_version(desk).await;
+        let identity = desk.models.identity(&desk.config.model);
+        // Under this model, the message is one job again. That job's result may be from yet another one.
+        let key = new
+            .idempotency_key
+            .take()
+            .map(|key| format!("{key}@{}", identity.as_deref().unwrap_or_default()));
+        let serving = version.zip(identity);
+        for key in [key, None] {
+            if job.status != Status::Succeeded || is_from(&job, serving.as_ref(), desk).await {
+                break;
             }
+            new.idempotency_key = key;
+            job = store(&new, when_full, desk).await?;
         }
     }
     desk.standing.taken.fetch_add(1, Relaxed);
@@ -126,10 +127,13 @@ async fn serving_version(desk: &Desk<'_>) -> Option<String> {
     }
 }
 
-/// The model version that a job's result names.
-async fn version_of(job: &Job, desk: &Desk<'_>) -> Option<String> {
-    let answer = desk.store.answer(job.id).await.ok()??;
-    field::top_level(&answer.body, "model_version")?.as_str().map(str::to_owned)
+/// Whether a job's result is from the model of this version and identity.
+async fn is_from(job: &Job, serving: Option<&(String, String)>, desk: &Desk<'_>) -> bool {
+    let Some((version, identity)) = serving else { return false };
+    let Ok(Some(answer)) = desk.store.answer(job.id).await else { return false };
+    // During a rollout, another version than the listed one may have run.
+    field::top_level(&answer.body, "model_version").is_none_or(|ran| ran.as_str() == Some(version.as_str()))
+        && answer.headers.iter().any(|(name, ran)| name == MODEL_IDENTITY && ran == identity)
 }
 
 /// Stores a job, however long that takes: until then the broker keeps the message.

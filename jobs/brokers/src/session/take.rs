@@ -87,10 +87,7 @@ async fn one<L: Link>(
 ) -> (L::Receipt, Verdict) {
     let Message { content, receipt, id, reply_to, expires_in } = message;
     let (verdict, answer) = match submit::read(content, desk) {
-        Ok(mut asked) => {
-            if asked.priority == 0 {
-                asked.priority = L::priority(&receipt);
-            }
+        Ok(asked) => {
             let job = submit::new_job(asked, id, reply_to.clone(), expires_in, desk);
             let when_full = if L::CAN_REQUEUE { WhenFull::Fail } else { WhenFull::Wait };
             match submit::submit(job, when_full, desk).await {

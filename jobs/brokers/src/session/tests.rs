@@ -17,7 +17,7 @@ use crate::Kind;
 
 const SUM: &[u8] = b"{\"a\":[1],\"b\":[2]}";
 
-/// A model that takes no text, and its version.
+/// A model that takes no text, and its identity. Its version stays.
 #[derive(Default)]
 pub(crate) struct Serving(AtomicUsize);
 
@@ -27,6 +27,10 @@ impl Models for Serving {
     }
 
     fn version(&self, _: &str) -> Option<String> {
+        Some("1".to_owned())
+    }
+
+    fn identity(&self, _: &str) -> Option<String> {
         Some(self.0.load(Ordering::Relaxed).to_string())
     }
 }
@@ -143,7 +147,8 @@ impl Plant {
     async fn work(&self) {
         while let Some(claim) = self.store.claim("add".to_owned(), now(), now() + 1000).await.unwrap() {
             let body = serde_json::json!({"model_version": self.models.version("add")}).to_string().into();
-            let answer = lineside_jobs::Answer { status: 200, headers: Vec::new(), body };
+            let headers = vec![(crate::MODEL_IDENTITY.to_owned(), self.models.identity("add").unwrap())];
+            let answer = lineside_jobs::Answer { status: 200, headers, body };
             self.store.end(claim.ticket, Ended::Succeeded(answer), now()).await.unwrap();
         }
     }
@@ -273,10 +278,10 @@ async fn an_answer_that_is_too_long_says_where_it_is_and_to_which_request_it_bel
 }
 
 #[tokio::test]
-async fn a_repeated_message_is_one_job_for_each_model_version() {
+async fn a_repeated_message_is_one_job_for_each_state_of_the_model() {
     let plant = Plant::with_room_for(10);
-    for (version, jobs) in [(1, 1), (1, 1), (2, 2), (2, 2), (1, 2)] {
-        plant.models.0.store(version, Ordering::Relaxed);
+    for (identity, jobs) in [(1, 1), (1, 1), (2, 2), (2, 2), (1, 2)] {
+        plant.models.0.store(identity, Ordering::Relaxed);
         let (jobs_before, desk) = (plant.jobs().await, plant.desk());
         let asked = submit::read(Content::Whole(SUM.into()), &desk).unwrap();
         let new = submit::new_job(asked, Some(b"a".to_vec()), None, None, &desk);
@@ -284,7 +289,7 @@ async fn a_repeated_message_is_one_job_for_each_model_version() {
         assert_eq!((plant.jobs().await, job.status.is_final()), (jobs, jobs == jobs_before));
         plant.work().await;
         let answer = plant.store.answer(job.id).await.unwrap().unwrap();
-        assert_eq!(answer.body, format!("{{\"model_version\":\"{version}\"}}"));
+        assert_eq!(answer.headers[0].1, identity.to_string());
     }
 }
 

@@ -33,7 +33,7 @@ impl TestWatch {
         let mut taken = Vec::new();
         while let Some(file) = self.watch.next(self.now) {
             let name = file.name.to_string_lossy().into_owned();
-            self.watch.occupy(&file.name, name.clone(), file.lane, self.now);
+            self.watch.occupy(name.clone(), file.lane, self.now);
             taken.push(name);
         }
         taken
@@ -123,7 +123,7 @@ fn a_file_that_was_given_back_is_taken_after_the_pause() {
     folder.write("part", 4, Some(Writer::Closed));
     assert_eq!(folder.take(), ["part"]);
     folder.watch.is_paused = true;
-    folder.watch.retry(OsStr::new("part"), folder.now, None);
+    folder.watch.retry(OsStr::new("part"), folder.now);
     assert_eq!(folder.pass(9), NONE);
     folder.watch.is_paused = false;
     assert_eq!(folder.take(), ["part"]);
@@ -135,7 +135,7 @@ fn empty_unsettled_and_failing_files_are_reported_while_they_are_so() {
     folder.write("empty", 0, Some(Writer::Closed));
     folder.write("locked", 4, Some(Writer::Closed));
     assert_eq!(folder.take(), ["locked"]);
-    folder.watch.retry(OsStr::new("locked"), folder.now + SETTLE * 10, Some("denied".to_owned()));
+    folder.watch.fail(OsStr::new("locked"), "denied".to_owned(), folder.now + RETRY_MIN);
     for _ in 0..12 {
         folder.write("restless", 4, None);
         folder.write("judged", 4, Some(Writer::Closed));
@@ -146,6 +146,9 @@ fn empty_unsettled_and_failing_files_are_reported_while_they_are_so() {
     assert_eq!(folder.stuck, Stuck { empty, unsettled, failing });
     folder.files.remove("empty");
     assert_eq!(folder.pass(12), ["restless", "locked"]);
+    assert_eq!(folder.stuck.failing.len(), 1, "a retry is no result yet");
+    folder.watch.resolve(OsStr::new("locked"));
+    folder.pass(1);
     assert_eq!(folder.stuck, Stuck::default());
 }
 
