@@ -106,8 +106,8 @@ pub use isolation::{IsolationConfig, isolated};
 pub use lineside_node_generation::SchemaValidator;
 pub use lineside_node_repository::{
     ClusterModels, LocalVersion, PipelineNeeds, REMOVED, RefusedEntry, Replica, RepositoryVersion,
-    VersionFiles, WithheldVersion, folder_of_graph, gguf::GgufFacts, load_check::LoadCheck, received_path,
-    received_steps,
+    VersionFiles, VersionId, WithheldVersion, folder_of_graph, gguf::GgufFacts, load_check::LoadCheck,
+    received_path, received_steps,
 };
 pub use lineside_node_runtime::{library as runtime, threads::yield_to_the_network};
 pub use lineside_node_tasks::sample_settings;
@@ -135,7 +135,7 @@ pub fn check_version(
     name: lineside_wire::ModelName,
     version: lineside_wire::ModelVersion,
 ) -> Result<Option<PipelineNeeds>, String> {
-    RepositoryVersion::check(repository, &lineside_node_repository::VersionId { name, version }, schema())
+    RepositoryVersion::check(repository, &VersionId { name, version }, schema())
 }
 
 /// Lists the versions in a repository, by name and number.

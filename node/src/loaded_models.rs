@@ -15,7 +15,8 @@ use lineside_node_repository::{
     MODELS_MAX, RefusedEntry, RepositoryVersion, Signature, VersionFiles, VersionId, clipped,
 };
 use lineside_wire::{
-    Fault, FaultCode, ModelInfo, ModelName, ModelState, ModelStatistics, ModelVersion, StatisticsParams,
+    Fault, FaultCode, ModelInfo, ModelName, ModelState, ModelStatistics, ModelVersion, SharedPipeline,
+    StatisticsParams, UsedModel,
 };
 use tokio::sync::watch;
 
@@ -48,8 +49,8 @@ pub(crate) struct LoadedModels {
     idle_versions: ArcSwap<IdleVersions>,
     /// The version that serves where none is named, while a newer one proves itself.
     preferred: ArcSwap<BTreeMap<ModelName, ModelVersion>>,
-    /// The versions that steps of pipelines pin.
-    pins: ArcSwap<BTreeMap<ModelName, Vec<ModelVersion>>>,
+    /// The versions that serve only because a step pins them. None of them is ever the default.
+    pin_only: ArcSwap<BTreeMap<ModelName, Vec<ModelVersion>>>,
     version_files: ArcSwap<BTreeMap<ModelName, Vec<Arc<VersionFiles>>>>,
     /// `None` before the first scan.
     repository_versions: ArcSwapOption<Vec<RepositoryVersion>>,
@@ -66,7 +67,7 @@ impl LoadedModels {
             gone: ArcSwapOption::default(),
             idle_versions: ArcSwap::default(),
             preferred: ArcSwap::default(),
-            pins: ArcSwap::default(),
+            pin_only: ArcSwap::default(),
             version_files: ArcSwap::default(),
             repository_versions: ArcSwapOption::default(),
             changed: watch::Sender::new(0),
@@ -83,7 +84,7 @@ impl LoadedModels {
             Some(version) => {
                 versions.get(&version).ok_or_else(|| self.unknown_version(name, version, versions))?
             }
-            None => self.usual(name, versions).ok_or_else(|| self.unknown(name, &table))?,
+            None => self.usual(name, versions).ok_or_else(|| no_default(name))?,
         };
         entry.model.clone().ok_or_else(|| unavailable(&entry.info))
     }
@@ -91,21 +92,30 @@ impl LoadedModels {
     /// The version that serves where none is named.
     fn usual<'a>(&self, name: &ModelName, versions: &'a BTreeMap<ModelVersion, Entry>) -> Option<&'a Entry> {
         let preferred = self.preferred.load().get(name).and_then(|version| versions.get(version));
-        preferred.filter(|entry| entry.model.is_some()).or_else(|| self.latest(versions))
+        preferred.filter(|entry| entry.model.is_some()).or_else(|| self.latest(name, versions))
     }
 
-    /// Like [`latest`], but a version that a pipeline has loaded does not stand in for a higher one that loads on demand.
-    fn latest<'a>(&self, versions: &'a BTreeMap<ModelVersion, Entry>) -> Option<&'a Entry> {
-        let found = latest(versions)?;
-        let ModelInfo { name, version, .. } = &*found.info;
-        if versions.len() == 1 || !self.pins.load().get(name).is_some_and(|pins| pins.contains(version)) {
-            return Some(found);
-        }
-        versions.values().rfind(|entry| entry.model.is_some() || is_on_demand(&entry.info)).or(Some(found))
+    /// The highest version that is ready, else the highest that a call makes ready, else the highest.
+    fn latest<'a>(&self, name: &ModelName, versions: &'a BTreeMap<ModelVersion, Entry>) -> Option<&'a Entry> {
+        let pin_only = self.pin_only.load();
+        let pin_only = pin_only.get(name).map_or(&[][..], Vec::as_slice);
+        let mut highest_first =
+            versions.values().rev().filter(|entry| !pin_only.contains(&entry.info.version));
+        let ready = highest_first.clone().find(|entry| entry.model.is_some());
+        ready
+            .or_else(|| highest_first.clone().find(|entry| is_on_demand(&entry.info)))
+            .or_else(|| highest_first.next())
     }
 
-    pub(crate) fn set_pins(&self, pins: BTreeMap<ModelName, Vec<ModelVersion>>) {
-        self.pins.store(Arc::new(pins));
+    pub(crate) fn pin_only(&self, name: &ModelName) -> Vec<ModelVersion> {
+        self.pin_only.load().get(name).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn set_pin_only(&self, name: &ModelName, versions: Vec<ModelVersion>) {
+        let mut all = BTreeMap::clone(&self.pin_only.load());
+        all.insert(name.clone(), versions);
+        all.retain(|_, versions| !versions.is_empty());
+        self.pin_only.store(Arc::new(all));
     }
 
     /// Says which version serves where none is named; `None` is the latest.
@@ -125,6 +135,16 @@ impl LoadedModels {
         table.values().flat_map(BTreeMap::values).filter_map(|entry| entry.model.clone()).collect()
     }
 
+    /// The pipelines that serve, with the models of their steps as they were loaded.
+    pub(crate) fn pipelines(&self) -> Vec<SharedPipeline> {
+        let described = |model: &Arc<Model>| {
+            let steps = model.pipeline.as_ref()?.definition.settings.step_models();
+            let models = steps.into_iter().map(|(name, version)| UsedModel { name, version }).collect();
+            Some(SharedPipeline { name: model.id.name.clone(), version: model.id.version, models })
+        };
+        self.serving().iter().filter_map(described).collect()
+    }
+
     /// One version; without one named, the one that would serve.
     pub(crate) fn get(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<ModelInfo, Fault> {
         let table = self.table.load();
@@ -133,7 +153,7 @@ impl LoadedModels {
             Some(version) => {
                 versions.get(&version).ok_or_else(|| self.unknown_version(name, version, versions))
             }
-            None => self.usual(name, versions).ok_or_else(|| self.unknown(name, &table)),
+            None => self.usual(name, versions).ok_or_else(|| no_default(name)),
         }
         .map(|entry| ModelInfo::clone(&entry.info))
     }
@@ -330,7 +350,7 @@ impl LoadedModels {
         let versions = table.get(name)?;
         let entry = match version {
             Some(version) => versions.get(&version)?,
-            None => self.latest(versions)?,
+            None => self.latest(name, versions)?,
         };
         let info = &entry.info;
         (entry.model.is_none() && is_on_demand(info))
@@ -440,14 +460,11 @@ impl LoadedModels {
     }
 }
 
-/// The version that serves when none is named: the highest that is ready, else the highest that a call makes ready, else
-/// the highest.
-fn latest(versions: &BTreeMap<ModelVersion, Entry>) -> Option<&Entry> {
-    let mut highest_first = versions.values().rev();
-    let ready = highest_first.clone().find(|entry| entry.model.is_some());
-    ready
-        .or_else(|| highest_first.clone().find(|entry| is_on_demand(&entry.info)))
-        .or_else(|| highest_first.next())
+fn no_default(name: &ModelName) -> Fault {
+    let text = format!(
+        "this node has {name} only in an older version that a pipeline pins: name that version, or load a newer one"
+    );
+    Fault::new(FaultCode::ModelUnavailable, text)
 }
 
 fn is_on_demand(info: &ModelInfo) -> bool {

@@ -351,6 +351,7 @@ impl Loader {
             if self.parts.loaded_models.is_closed() {
                 return failures;
             }
+            self.mark_pin_only(scan, name);
             let step = self.situation(&scan.of(name), scan, name).next();
             match step {
                 None => break,
@@ -415,7 +416,8 @@ impl Loader {
             (ModelControl::Watch { .. } | ModelControl::Poll { .. }, None) => LoadTrigger::There,
         };
         let known = self.known.get(name).unwrap_or(&NOTHING);
-        Situation { there, policy: scan.policy(name), known, step_pins: self.pipelines.pins(name), eager }
+        let (step_pins, unbound) = (self.pipelines.pins(name), self.pipelines.unbound(name));
+        Situation { there, policy: scan.policy(name), known, step_pins, unbound, eager }
     }
 
     fn chosen(&self, scan: &Scan, name: &ModelName) -> BTreeSet<ModelVersion> {
@@ -456,7 +458,7 @@ impl Loader {
         let is_full = room.is_err() && !is_refused;
         let files = room.and_then(|checked| Ok(Files { checked, ..scan.files(id)? }));
         let opened = files.and_then(|files| guarded(|| self.open(id, &files))?);
-        self.set_unbound(id, if opened.is_ok() { &[] } else { &steps });
+        self.set_unbound(id, if opened.is_ok() || is_refused { &[] } else { &steps });
         let model = match opened {
             Ok(model) => model,
             Err(reason) => {

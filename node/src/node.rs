@@ -21,7 +21,9 @@ use lineside_node_runtime::{
     threads::{cores, physical_cores, yield_to_the_network},
     validation::ValidationConfig,
 };
-use lineside_wire::{Fault, FaultCode, LoadReport, ModelInfo, ModelName, ModelVersion, NodeId};
+use lineside_wire::{
+    Fault, FaultCode, LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, SharedPipeline,
+};
 use tokio::{sync::watch, time::timeout};
 
 use crate::{
@@ -273,6 +275,12 @@ impl Node {
     #[must_use]
     pub fn version_files(&self) -> Vec<Arc<VersionFiles>> {
         self.service.node_state.loaded_models.version_files()
+    }
+
+    /// The pipelines that serve, as they were loaded: their files may say something else by now.
+    #[must_use]
+    pub fn pipelines(&self) -> Vec<SharedPipeline> {
+        self.service.node_state.loaded_models.pipelines()
     }
 
     /// Every version in the repository at the last scan, serving or not; `None` before the first one.

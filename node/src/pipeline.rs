@@ -10,6 +10,7 @@
 
 mod binding;
 mod execution;
+mod parts;
 mod step_queue;
 
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use crossbeam_channel::{Receiver, Sender, bounded, never};
 use lineside_node_repository::Signature;
 use lineside_node_runtime::backend::{RunError, Session, Stopper};
-use lineside_node_tasks::{DecodedImage, Request, Tasks};
+use lineside_node_tasks::{DecodedImage, Request, Tasks, split_report};
 use lineside_wire::{Fault, FaultCode, InferParams, ModelName, Parameters, Task, Tensor};
 use tokio::time::Instant;
 
@@ -162,7 +163,9 @@ impl Session for PipelineSession {
             let input = PipelineInput { image: decode(&self.binding, inputs)?, inputs, params: &params };
             Execution::new(&self.binding, None, &self.queue, terms, &never()).run(&input)
         };
-        run().map(|output| output.tensors).map_err(|fault| RunError::Failed(fault.message))
+        run()
+            .map(|output| split_report(&output.tensors).0.to_vec())
+            .map_err(|fault| RunError::Failed(fault.message))
     }
 }
 

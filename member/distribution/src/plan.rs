@@ -121,7 +121,12 @@ pub fn plan(own: Own<'_>, members: &[ListedMember<'_>]) -> Plan {
         let models = models_of(copy, &view.machines).filter(|_| !copy.serves).unwrap_or_default();
         models.iter().any(|used| is_awaited(used, &shared, &view.machines))
     };
-    plan.serve.retain(|copy| !old.contains(&copy) && !waits(copy));
+    let waiting: Vec<_> = plan.serve.iter().filter(|copy| waits(copy)).map(key).collect();
+    // Nor is an older version loaded in its place: it may check less.
+    let is_held_back = |copy: &ModelCopy| {
+        !copy.serves && waiting.iter().any(|(name, version)| *name == copy.name && copy.version <= *version)
+    };
+    plan.serve.retain(|copy| !old.contains(&copy) && !is_held_back(copy));
     plan.diagnostics = pipelines::diagnostics(Machine { node: own.node, shared: &shared }, &view.machines);
     plan.discard.extend(old.into_iter().cloned());
     view.fetch(&mut plan);

@@ -24,7 +24,7 @@ use super::{
     COPIES_DIRECTORY, PieceServer,
     desired::Records,
     loads::{ModelLoads, ServingVersion},
-    pipelines::LocalPipelines,
+    pipelines::{LocalPipelines, outdated_pins},
     repository::{LateRollouts, idle, stamped},
     requests::Reply,
     server::{Request, VersionSource},
@@ -58,6 +58,8 @@ pub(crate) struct Situation {
     pub(crate) is_synced: bool,
     /// What people want.
     pub(crate) requests: Vec<Request>,
+    /// The pipelines that serve here.
+    pub(crate) pipelines: Vec<SharedPipeline>,
     pub(crate) server: Arc<PieceServer>,
     /// Whether no member has been missing for long.
     pub(crate) is_settled: bool,
@@ -224,7 +226,7 @@ impl Catalog {
         }
         let serving = files.iter().filter(|files| !files.is_copy).map(|files| key(files)).collect();
         self.known.look_for_deleted(&serving, &self.records.desired);
-        let pipelines = self.announced_pipelines(&copies);
+        let pipelines = self.announced_pipelines(&copies, situation.pipelines);
         let mut plan = plan(self.own(&copies, &pipelines, &idle, is_settled), &members);
         // Before anything is deleted or confirmed.
         let unsaved = self.save().err().map(|error| {
@@ -264,9 +266,11 @@ impl Catalog {
             &machines(&members, self.own),
             &name_of,
         );
+        let outdated_pins =
+            outdated_pins(&shared, &machines(&members, self.own), &roster, &self.records.desired);
         Decision {
             shared,
-            cluster: self.cluster_models(&plan, &late),
+            cluster: ClusterModels { outdated_pins, ..self.cluster_models(&plan, &late) },
             sources: self.sources(),
             problem,
             diagnostics: [diagnostics, plan.diagnostics, warnings]
@@ -282,10 +286,10 @@ impl Catalog {
         }
     }
 
-    fn announced_pipelines(&self, copies: &[ModelCopy]) -> Vec<SharedPipeline> {
+    fn announced_pipelines(&self, copies: &[ModelCopy], loaded: Vec<SharedPipeline>) -> Vec<SharedPipeline> {
         let Records { desired, files } = &self.records;
         let is_withheld = |name: &ModelName, version| files.withheld(desired, name, version).is_some();
-        self.pipelines.announced(copies, &self.versions, is_withheld, desired)
+        self.pipelines.announced(loaded, copies, &self.versions, is_withheld, desired)
     }
 
     /// Takes over the copies that have arrived and the listing of the repository, and drops pushes that were abandoned.
@@ -500,7 +504,11 @@ impl Catalog {
                 repository: stored.repository.clone(),
             });
         let copies = copies.filter(|copy| !late.contains(&(copy.name.clone(), copy.version)));
-        ClusterModels { copies: copies.collect(), withheld: self.withheld(&self.versions, late) }
+        ClusterModels {
+            copies: copies.collect(),
+            withheld: self.withheld(&self.versions, late),
+            outdated_pins: Vec::new(),
+        }
     }
 
     fn sources(&self) -> BTreeMap<ContentHash, VersionSource> {

@@ -85,6 +85,7 @@ impl ModelSharing {
                 roster: Arc::clone(&roster),
                 files: node.version_files(),
                 models: node.models(),
+                pipelines: node.pipelines(),
                 versions: node.repository_versions(),
                 usage: (node.usage(), node.load().slots),
                 now: Instant::now(),

@@ -3,10 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use lineside_client::Roster;
-use lineside_distribution::{DesiredState, PartialCopy, StoredCopy, announced, restrict_to_new_formats};
-use lineside_node::{PipelineNeeds, RepositoryVersion};
+use lineside_distribution::{
+    DesiredState, Machine, PartialCopy, StoredCopy, announced, restrict_to_new_formats,
+};
+use lineside_node::{PipelineNeeds, RepositoryVersion, VersionId};
 use lineside_wire::{
-    ContentHash, ModelCopy, ModelManifest, ModelName, ModelVersion, SharedPipeline, UsedModel, VersionState,
+    ContentHash, ModelCopy, ModelManifest, ModelName, ModelVersion, RolloutState, SharedModels,
+    SharedPipeline, UsedModel, VersionState,
 };
 
 /// What the pipelines here need. Known before they load, because they load only where their models are.
@@ -46,6 +49,7 @@ impl LocalPipelines {
     /// The pipelines that serve here, and those that are the newest version here and so are about to. Reads the disk.
     pub(super) fn announced(
         &self,
+        loaded: Vec<SharedPipeline>,
         copies: &[ModelCopy],
         repository: &[RepositoryVersion],
         is_withheld: impl Fn(&ModelName, ModelVersion) -> bool,
@@ -66,8 +70,34 @@ impl LocalPipelines {
             });
         let files = files().filter(|file| live.contains(&(&file.name, file.version)));
         let files = files.filter_map(|file| Some(shared(&file.name, file.version, &file.pipeline()?)));
-        announced(replicas.chain(files).collect())
+        // The file of one that serves may have been broken or changed since it was loaded.
+        announced(replicas.chain(files).chain(loaded).collect())
     }
+}
+
+/// The versions that pipelines here pin, and whose successor serves on other machines and is not here yet.
+pub(super) fn outdated_pins(
+    own: &SharedModels,
+    others: &[Machine<'_>],
+    roster: &Roster,
+    desired: &DesiredState,
+) -> Vec<VersionId> {
+    let is_outdated = |id: &VersionId| {
+        let is_newer = |copy: &&ModelCopy| copy.name == id.name && id.version < copy.version && !copy.partial;
+        let is_active = |copy: &ModelCopy| desired.state(&copy.name, copy.version) == VersionState::Active;
+        let theirs = || others.iter().flat_map(|machine| &machine.shared.copies).filter(is_newer);
+        // In a rollout the older version is still the default.
+        let models = roster.models().iter().filter(|model| model.name == id.name);
+        let mut rollouts = models.filter_map(|model| model.engine.as_ref()?.rollout.as_ref());
+        // Two copies, since the one that serves may just have been rolled back to the other.
+        theirs().any(|copy| copy.serves)
+            && theirs().any(is_active)
+            && !own.copies.iter().filter(is_newer).any(is_active)
+            && !rollouts.any(|rollout| rollout.state == RolloutState::Running && rollout.from == id.version)
+    };
+    let used = own.pipelines.iter().flat_map(|pipeline| &pipeline.models);
+    let pins = used.filter_map(|used| Some(VersionId { name: used.name.clone(), version: used.version? }));
+    pins.filter(is_outdated).collect()
 }
 
 fn is_pipeline(files: &ModelManifest) -> bool {

@@ -293,7 +293,9 @@ impl PieceServer {
         let name = &partial.copy.name;
         let loaded =
             self.node.validate(partial.repository().to_owned(), name.clone(), partial.copy.version).await?;
+        let misfit = loaded.as_ref().ok().and_then(Capabilities::misfit).map(str::to_owned);
         let why = match (loaded, before) {
+            _ if misfit.is_some() => misfit.clone().unwrap_or_default(),
             (Err(reason), _) => format!("it does not load: {reason}"),
             (Ok(new), Some((version, old))) => {
                 let Some(lost) = new.lost_since(&old) else { return Ok(()) };
@@ -304,7 +306,9 @@ impl PieceServer {
         };
         // Its number is free for the next push.
         self.offered().remove(&partial.copy.manifest);
-        let remedy = if partial.manifest.document().has_graph() {
+        let remedy = if misfit.is_some() {
+            "Pin the serving version in that pipeline first (docs/reference/pipelines.md#changing-a-label)"
+        } else if partial.manifest.document().has_graph() {
             "Push its whole folder, or a directory with a model.toml that fits it"
         } else {
             "Correct it"

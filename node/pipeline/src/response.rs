@@ -66,10 +66,18 @@ struct OutputReport<'a> {
 }
 
 impl Run {
+    /// Each step's model, version, state and time as JSON, for a response that has no prediction to hold them.
+    #[must_use]
+    pub fn steps_json(&self) -> String {
+        let brief = |(at, outcome)| report(&self.plan, at, outcome, &[]);
+        let steps: Vec<_> = self.outcomes.iter().enumerate().map(brief).collect();
+        serde_json::to_string(&steps).unwrap_or_default()
+    }
+
     /// The response of a finished run, which gives up its boxes for it.
     pub(crate) fn response(&mut self) -> Vec<u8> {
         let reasons = self.reasons();
-        let (boxes, is_cut) = self.listing.tree(take(&mut self.nodes), self.outcomes.len());
+        let boxes = self.listing.tree(take(&mut self.nodes), self.outcomes.len());
         for prediction in self.outcomes.iter_mut().filter_map(|outcome| outcome.result.as_mut()) {
             self.listing.shorten_labels(prediction);
         }
@@ -79,19 +87,19 @@ impl Run {
             verdict: self.plan.has_verdict().then_some(word.as_str()),
             reasons,
             boxes,
-            truncated: is_cut || self.outcomes.iter().any(|outcome| !outcome.omissions.is_empty()),
+            truncated: self.outcomes.iter().any(|outcome| !outcome.omissions.is_empty()),
             steps: self
                 .outcomes
                 .iter()
                 .enumerate()
-                .map(|(at, outcome)| report(&self.plan, at, outcome))
+                .map(|(at, outcome)| report(&self.plan, at, outcome, &outcome.tensors))
                 .collect(),
         };
         serde_json::to_vec(&response).expect("plain values are JSON")
     }
 }
 
-fn report<'a>(plan: &'a Plan, at: usize, outcome: &'a Outcome) -> StepReport<'a> {
+fn report<'a>(plan: &'a Plan, at: usize, outcome: &'a Outcome, outputs: &'a [Tensor]) -> StepReport<'a> {
     let step = &plan.pipeline.steps[at];
     let is_done = outcome.state == State::Done;
     let has_crops = step.model.is_some()
@@ -112,30 +120,28 @@ fn report<'a>(plan: &'a Plan, at: usize, outcome: &'a Outcome) -> StepReport<'a>
         count: (is_done && !matches!(step.source, Source::Tensors(_))).then_some(outcome.items.len()),
         time_ms: outcome.took.as_micros() as f64 / 1000.0,
         result: outcome.result.as_ref(),
-        outputs: outcome.tensors.iter().map(output).collect(),
+        outputs: outputs.iter().map(output).collect(),
     }
 }
 
 impl Listing {
-    /// Puts each box into the result that found it. Returns the others, and whether `top_k` cut a list.
-    fn tree(self, mut nodes: Vec<Node>, steps: usize) -> (Vec<Detection>, bool) {
+    /// Puts each box into the result that found it. Returns the others.
+    fn tree(self, mut nodes: Vec<Node>, steps: usize) -> Vec<Detection> {
         let mut roots: Vec<Vec<Detection>> = (0..steps).map(|_| Vec::new()).collect();
-        let mut is_cut = false;
         // A box comes after its parent, so it is complete when it is the last.
         while let Some(Node { step, parent, mut detection }) = nodes.pop() {
             for prediction in detection.results.values_mut() {
                 self.shorten_labels(prediction);
                 prediction.truncated |=
                     prediction.boxes.as_mut().is_some_and(|boxes| self.finish_boxes(boxes));
-                is_cut |= prediction.truncated;
             }
             let result = parent.and_then(|parent| nodes[parent].detection.results.get_mut(&detection.step));
             result.map_or(&mut roots[step], |result| result.boxes.get_or_insert_default()).push(detection);
         }
         for boxes in &mut roots {
-            is_cut |= self.finish_boxes(boxes);
+            self.finish_boxes(boxes);
         }
-        (roots.into_iter().flatten().collect(), is_cut)
+        roots.into_iter().flatten().collect()
     }
 
     /// Turns a list that was filled backwards, and shortens it. Returns whether `top_k` cut it.

@@ -33,6 +33,8 @@ pub struct ClusterModels {
     pub copies: Vec<Replica>,
     /// Versions that do not serve though they lie in the repository.
     pub withheld: Vec<WithheldVersion>,
+    /// Versions that a pipeline pins, while a newer one serves in the cluster and none is here.
+    pub outdated_pins: Vec<VersionId>,
 }
 
 /// A version that was copied here.
@@ -66,7 +68,8 @@ impl ClusterModels {
         }
         let copies = changed(&self.copies, &before.copies).into_iter().map(|copy| &copy.name);
         let withheld = changed(&self.withheld, &before.withheld).into_iter().map(|version| &version.name);
-        copies.chain(withheld).cloned().collect()
+        let pins = changed(&self.outdated_pins, &before.outdated_pins).into_iter().map(|id| &id.name);
+        copies.chain(withheld).chain(pins).cloned().collect()
     }
 }
 
@@ -343,7 +346,7 @@ mod tests {
             version: ModelVersion(version),
             repository: copy.clone(),
         };
-        let cluster = ClusterModels { copies: vec![copied(2), copied(1)], withheld: Vec::new() };
+        let cluster = ClusterModels { copies: vec![copied(2), copied(1)], ..ClusterModels::default() };
         let scan = scan(&own, &cluster);
         let files = |version| scan.files(&id("weld", version)).unwrap();
         assert!(files(1).model.starts_with(fs::canonicalize(&own).unwrap()), "a person's own file counts");
@@ -363,7 +366,7 @@ mod tests {
             version: ModelVersion(2),
             reason: Some("removed".to_owned()),
         };
-        let scan = scan(home.path(), &ClusterModels { copies: Vec::new(), withheld: vec![withheld] });
+        let scan = scan(home.path(), &ClusterModels { withheld: vec![withheld], ..ClusterModels::default() });
         assert_eq!(scan.of(&id("weld", 1).name).into_keys().collect::<Vec<_>>(), [ModelVersion(1)]);
         assert_eq!(scan.refused[0].to_string(), "weld/2: removed");
     }

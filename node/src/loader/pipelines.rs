@@ -19,6 +19,7 @@ use tracing::{info, warn};
 use super::Loader;
 use crate::{
     model::Model,
+    opening::parse_pipeline,
     pipeline::{BoundPipeline, NESTED, StepQueue, StepSerials, StepSource, StepVersions},
     reload::{KnownVersion, ModelControl},
 };
@@ -40,9 +41,13 @@ impl Pipelines {
     pub(super) fn pins(&self, name: &ModelName) -> &[ModelVersion] {
         self.pins.get(name).map_or(&[], Vec::as_slice)
     }
+
+    pub(super) fn unbound(&self, name: &ModelName) -> Vec<ModelVersion> {
+        self.unbound.keys().filter(|id| id.name == *name).map(|id| id.version).collect()
+    }
 }
 
-/// A pipeline whose files did not load.
+/// A pipeline that did not load, because of its steps' models.
 struct Unbound {
     steps: Vec<StepId>,
     /// How their models were then; `None` where it has just stopped serving, and is tried again in any case.
@@ -75,6 +80,7 @@ pub(super) fn steps_of(scan: &Scan, id: &VersionId) -> Vec<StepId> {
     let read = files.and_then(|files| {
         Source::read(&files.repository, &files.settings, lineside_node_tasks::schema()).ok()
     });
+    let read = read.filter(|(source, _)| parse_pipeline(source).is_ok());
     read.map(|(_, settings)| settings.step_models()).unwrap_or_default()
 }
 
@@ -92,8 +98,22 @@ impl Loader {
                 pins.entry(model).or_default().extend(version);
             }
         }
-        self.parts.loaded_models.set_pins(pins.clone());
+        // The file of one that serves may have been broken or changed since.
+        for used in self.parts.loaded_models.pipelines().into_iter().flat_map(|pipeline| pipeline.models) {
+            pins.entry(used.name).or_default().extend(used.version);
+        }
         self.pipelines.pins = pins;
+    }
+
+    /// Keeps the versions of a model that serve only for a pin from the requests and steps that name no version.
+    pub(super) fn mark_pin_only(&self, scan: &Scan, name: &ModelName) {
+        let outdated = self.cluster.outdated_pins.iter().filter(|id| id.name == *name);
+        let outdated: Vec<_> = outdated.map(|id| id.version).collect();
+        let before = self.parts.loaded_models.pin_only(name);
+        let now = self.situation(&scan.of(name), scan, name).pin_only(&before, &outdated);
+        if now != before {
+            self.parts.loaded_models.set_pin_only(name, now);
+        }
     }
 
     /// Loads the models of a pipeline's steps that nobody has asked for yet.
@@ -104,6 +124,10 @@ impl Loader {
         // A pipeline that is loaded as the step of another is rejected, and loads nothing in turn.
         if !self.pipelines.reserved.is_empty() {
             return Ok(());
+        }
+        // The last scan did not know the pins of a version that stands in for another.
+        for (name, pinned) in steps {
+            self.pipelines.pins.entry(name.clone()).or_default().extend(*pinned);
         }
         self.pipelines.reserved = steps.iter().map(|(name, _)| name.clone()).collect();
         let loaded = guarded(|| steps.iter().try_for_each(|step| self.load_step(scan, step)));

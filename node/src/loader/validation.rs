@@ -1,13 +1,18 @@
 //! Loads a version on trial before it enters the cluster, and says what it can do. It serves nothing.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use lineside_node_repository as repository;
 use lineside_node_repository::{Files, VersionId};
 use lineside_node_runtime::backend::guarded;
-use lineside_wire::{EngineInfo, ModelInfo, Task};
+use lineside_wire::{EngineInfo, ModelInfo, ModelName, ModelVersion, Task};
 
 use super::Loader;
+use crate::{
+    model::Model,
+    opening::ReadyVersion,
+    pipeline::{BoundPipeline, StepQueue, StepSource, StepVersions},
+};
 
 /// The tasks of a version beyond inference on its own tensors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,6 +21,8 @@ pub struct Capabilities {
     sections: BTreeSet<String>,
     /// Why it has none, where its files ask for one.
     rejection: Option<String>,
+    /// The serving pipeline that it would take down, and why.
+    misfit: Option<String>,
 }
 
 impl Capabilities {
@@ -33,7 +40,7 @@ impl Capabilities {
         };
         let sections = sections.into_iter().chain(engine.text.is_some().then_some("generate"));
         let rejection = engine.warnings.iter().find(|warning| **warning == engine.task_rejection).cloned();
-        Self { sections: sections.map(str::to_owned).collect(), rejection }
+        Self { sections: sections.map(str::to_owned).collect(), rejection, misfit: None }
     }
 
     /// The tasks of `before` that this version lacks, for a message; `None` where it has them all.
@@ -47,6 +54,29 @@ impl Capabilities {
     #[must_use]
     pub fn rejection(&self) -> Option<&str> {
         self.rejection.as_deref()
+    }
+
+    /// Which serving pipeline it does not fit, with file and line.
+    #[must_use]
+    pub fn misfit(&self) -> Option<&str> {
+        self.misfit.as_deref()
+    }
+}
+
+/// The loaded models, with a version on trial as the default of its model.
+struct WithCandidate<'a>(&'a Loader, Arc<Model>);
+
+impl StepSource for WithCandidate<'_> {
+    fn find(&self, name: &ModelName, version: Option<ModelVersion>) -> Result<StepVersions, String> {
+        let Self(loader, candidate) = self;
+        if *name == candidate.id.name && version.is_none() {
+            return Ok(StepVersions { stable: Arc::clone(candidate), candidate: None });
+        }
+        loader.find(name, version)
+    }
+
+    fn queue(&self) -> StepQueue {
+        self.0.queue()
     }
 }
 
@@ -66,7 +96,29 @@ impl Loader {
         }
         let files = Files { checked, ..scan.files(id)? };
         let ready = guarded(|| self.parts.opener.open(id.name.as_str(), &files, &*self))??;
-        Ok(Capabilities::new(&ready.tasks.list(), &ready.info))
+        let capabilities = Capabilities::new(&ready.tasks.list(), &ready.info);
+        Ok(Capabilities { misfit: self.misfit(id, &files, ready)?, ..capabilities })
+    }
+
+    /// Binds the serving pipelines to a version that would take over one of their steps. Gives the first failure.
+    fn misfit(&self, id: &VersionId, files: &Files, ready: ReadyVersion) -> Result<Option<String>, String> {
+        let serving = self.parts.loaded_models.serving();
+        let is_affected = |bound: &&Arc<BoundPipeline>| {
+            let mut steps = bound.definition.pipeline.models().iter().zip(&bound.stable.steps);
+            steps.any(|(step, now)| {
+                step.model == id.name && step.version.is_none() && now.model.id.version < id.version
+            })
+        };
+        let affected: Vec<_> =
+            serving.iter().filter_map(|model| model.pipeline.as_ref()).filter(is_affected).collect();
+        if affected.is_empty() {
+            return Ok(None);
+        }
+        let source = WithCandidate(self, Arc::new(self.start(id, files, ready)?));
+        Ok(affected.into_iter().find_map(|bound| {
+            let reason = guarded(|| bound.definition.bind(&source)).flatten().err()?;
+            Some(format!("it does not fit the pipeline {}: {reason}", bound.definition.name))
+        }))
     }
 }
 

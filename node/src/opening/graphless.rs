@@ -20,8 +20,14 @@ use crate::{
     cache::ResponseCache,
     elastic::Elasticity,
     model::ReopenSession,
-    pipeline::{Definition, PipelineSession, StepSource},
+    pipeline::{Binding, Definition, PipelineSession, StepSource},
 };
+
+/// Most default workers of a pipeline for images. Each holds a decoded image: 15 MB for 5 megapixels, 200 MB at most.
+const IMAGE_WORKERS_MAX: usize = 8;
+
+/// Most default workers of a pipeline of tensors. Each is a thread that waits.
+const TENSOR_WORKERS_MAX: usize = 64;
 
 /// A WebAssembly module that was compiled.
 pub(crate) struct Module {
@@ -53,7 +59,14 @@ impl ModelOpener {
         let version =
             ScannedVersion { repository: &self.repository, files, source, settings, graph: scanned };
         let signature = bound.stable.plan.signature();
-        let mut ready = self.graphless(version, signature, &session, EngineInfo::PIPELINE)?;
+        let workers = workers(&bound.stable).max(self.sessions.get());
+        let mut ready = Self::graphless(version, signature, &session, workers, EngineInfo::PIPELINE)?;
+        for step in bound.stable.steps.iter().filter(|step| step.model.cache.is_some()) {
+            let (step, model) = (&step.name, &step.model.id.name);
+            ready.info.warnings.push(format!(
+                "step {step:?} does not use the [cache] of {model}: only the pipeline's own [cache] applies to it"
+            ));
+        }
         ready.info.tasks = bound.stable.plan.task_info().into_iter().collect();
         // A cached response would keep requests from a new version, and could outlive one that is rolled back.
         ready.cache = ready.cache.filter(|_| bound.canaries.is_empty());
@@ -68,7 +81,8 @@ impl ModelOpener {
             return Err(source.tell(&SettingError::new("instances", reason)));
         }
         let Module { signature, memory_bytes, session } = guarded(|| compile(files, source))??;
-        let mut ready = self.graphless(version, &signature, &*session, EngineInfo::WASM)?;
+        let mut ready =
+            Self::graphless(version, &signature, &*session, self.sessions.get(), EngineInfo::WASM)?;
         if let Some(session) = ready.sessions.first_mut() {
             let (tasks, warnings) = version.tasks(&signature, Some(session.as_mut() as _))?;
             guarded(|| golden::check(&files.repository, &files.model, &signature, session.as_mut()))??;
@@ -82,15 +96,15 @@ impl ModelOpener {
 
     /// A version that takes its own tensors, one request at a time on each worker.
     fn graphless(
-        &self,
         version: ScannedVersion<'_>,
         signature: &Signature,
         session: &dyn Fn() -> Result<Box<dyn Session>, OpenError>,
+        default_count: usize,
         provider: &str,
     ) -> Result<ReadyVersion, String> {
         let ScannedVersion { source, settings, graph, .. } = version;
         settings.check(Some(signature)).map_err(|wrong| source.tell(&wrong))?;
-        let count = settings.instances.count.map_or(self.sessions.get(), |count| count as usize).max(1);
+        let count = settings.instances.count.map_or(default_count, |count| count as usize).max(1);
         let sessions = (0..count).map(|_| session()).collect::<Result<_, _>>();
         let decision = Decision { max_size: 1, finding: String::new() };
         let rules = rules(settings, &decision);
@@ -113,6 +127,16 @@ impl ModelOpener {
             reopen: None,
         })
     }
+}
+
+/// How many requests at once fill the batches of every session of each step.
+fn workers(binding: &Binding) -> usize {
+    let capacities = binding.steps.iter().map(|step| {
+        let batch = step.model.info.batching.as_ref().map_or(1, |batching| batching.max_size);
+        step.model.sessions.saturating_mul(batch as usize)
+    });
+    let max = if binding.plan.takes_image() { IMAGE_WORKERS_MAX } else { TENSOR_WORKERS_MAX };
+    capacities.max().unwrap_or(1).min(max)
 }
 
 /// Reads the steps of a pipeline's file.

@@ -5,11 +5,13 @@ use std::{collections::BTreeMap, sync::Arc};
 use crossbeam_channel::{Receiver, Sender, at, bounded, select};
 use lineside_mesh::Cancelled;
 use lineside_node_pipeline::{Call, Run, Work};
-use lineside_node_tasks::{DecodedImage, Request};
-use lineside_wire::{Executed, Fault, FaultCode, InferParams, Tensor};
+use lineside_node_tasks::{DecodedImage, Request, report_tensor};
+use lineside_wire::{Executed, Fault, FaultCode, InferParams, Parameter, Tensor};
 use tokio::time::Instant;
 
-use super::{Binding, StepOutput, StepQueue, StepReply, StepTerms, bare_params, binding::BoundStep};
+use super::{
+    Binding, StepOutput, StepQueue, StepReply, StepTerms, bare_params, binding::BoundStep, parts::Parts,
+};
 use crate::{cancellation::is_abandoned, elastic::SavedTime, model::Model, rollout::Side};
 
 /// A request that fits its pipeline.
@@ -18,6 +20,9 @@ pub(crate) struct PipelineInput<'a> {
     pub(crate) inputs: &'a [Tensor],
     pub(crate) params: &'a InferParams,
 }
+
+/// The response parameter in which a pipeline of tensors lists its steps, as JSON.
+const STEPS_PARAMETER: &str = "steps";
 
 /// A step's index in its binding, and its result.
 type StepEnd = (usize, Result<StepOutput, Fault>);
@@ -55,7 +60,7 @@ impl<'a> Execution<'a> {
             stop,
             cancelled: Cancelled::default(),
             in_flight: BTreeMap::new(),
-            // Each step ends at most once, so no worker ever finds this full.
+            // Each step has at most one request in flight, so no worker ever finds this full.
             ends: bounded(binding.steps.len()),
         }
     }
@@ -68,8 +73,14 @@ impl<'a> Execution<'a> {
         let tensors = if size.is_some() { Vec::new() } else { input.inputs.to_vec() };
         let mut run = Run::new(Arc::clone(&self.binding.plan), size, tensors, input.params)?;
         let mut saved = SavedTime::default();
+        let mut split = BTreeMap::new();
         loop {
-            for call in run.ready()? {
+            for mut call in run.ready()? {
+                let rows_max = self.binding.steps[call.model].model.info.rows_max;
+                if let Some(mut parts) = Parts::of(&call.work, rows_max) {
+                    call.work = parts.next_work().unwrap_or(call.work);
+                    split.insert(call.model, parts);
+                }
                 self.start(call, input.image.as_ref())?;
             }
             if self.in_flight.is_empty() {
@@ -79,9 +90,22 @@ impl<'a> Execution<'a> {
             let queued = self.in_flight.remove(&index).unwrap_or(begun);
             let output = outcome.map_err(|fault| in_step(&self.binding.steps[index], fault))?;
             saved.add(output.saved.estimate, output.saved.at_most);
-            run.complete(index, output.tensors, queued.elapsed())?;
+            let mut tensors = output.tensors;
+            if let Some(parts) = split.get_mut(&index) {
+                parts.add(tensors);
+                // One at a time: steps pass every limit of the queue, so they must not flood it.
+                if let Some(work) = parts.next_work() {
+                    self.start(Call { model: index, work }, None)?;
+                    self.in_flight.insert(index, queued);
+                    continue;
+                }
+                tensors = parts.join().map_err(|fault| in_step(&self.binding.steps[index], fault))?;
+            }
+            run.complete(index, tensors, queued.elapsed())?;
         }
-        let tensors = run.finish()?;
+        let steps = size.is_none().then(|| Parameter::Text(run.steps_json()));
+        let mut tensors = run.finish()?;
+        tensors.extend(steps.and_then(|steps| report_tensor(STEPS_PARAMETER, &steps).ok()));
         self.start_copies();
         Ok(StepOutput { tensors, ran: begun.elapsed(), saved })
     }

@@ -68,7 +68,7 @@ pub(crate) enum LoadTrigger {
 }
 
 /// One model: what lies in the repository of it, and how it is looked after.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Situation<'a, S> {
     /// Its versions, and how their files are.
     pub(crate) there: &'a BTreeMap<ModelVersion, S>,
@@ -77,6 +77,8 @@ pub(crate) struct Situation<'a, S> {
     pub(crate) known: &'a BTreeMap<ModelVersion, KnownVersion<S>>,
     /// The versions that steps of pipelines pin.
     pub(crate) step_pins: &'a [ModelVersion],
+    /// The versions of a pipeline that failed because of their steps' models.
+    pub(crate) unbound: Vec<ModelVersion>,
     pub(crate) eager: LoadTrigger,
 }
 
@@ -92,11 +94,43 @@ pub(crate) enum Step {
 impl<S: PartialEq> Situation<'_, S> {
     /// The versions that are to serve.
     pub(crate) fn chosen(&self) -> BTreeSet<ModelVersion> {
+        let mut serve = self.chosen_without_pins();
+        // Not above the model's own choice: gateways take the highest version for the default.
+        let highest = serve.last().copied();
+        let pins = self.step_pins.iter().filter(|pin| Some(**pin) < highest && self.there.contains_key(*pin));
+        serve.extend(pins);
+        serve
+    }
+
+    /// The versions that serve only the requests and steps that name them, given those that did so until now.
+    /// `outdated` are pinned versions whose successor is only on other nodes.
+    pub(crate) fn pin_only(&self, before: &[ModelVersion], outdated: &[ModelVersion]) -> Vec<ModelVersion> {
+        let own = self.chosen_without_pins();
+        let is_loaded = |version: &ModelVersion| self.is(*version, |known| known.loaded.is_some());
+        let has_successor = self.eager == LoadTrigger::Used || own.iter().any(is_loaded);
+        let is_pin_only = |version: &ModelVersion| {
+            // One that is the default stays so until its successor can take over.
+            let is_default = is_loaded(version) && !before.contains(version);
+            if own.contains(version) {
+                outdated.contains(version) && !is_default
+            } else {
+                has_successor || !is_default
+            }
+        };
+        let still_loaded = before.iter().filter(|version| is_loaded(version));
+        let all: BTreeSet<_> = self.step_pins.iter().chain(outdated).chain(still_loaded).copied().collect();
+        all.into_iter().filter(is_pin_only).collect()
+    }
+
+    fn chosen_without_pins(&self) -> BTreeSet<ModelVersion> {
         let there = || self.there.keys().copied();
         let is_loaded = |version: &ModelVersion| self.is(*version, |known| known.loaded.is_some());
         let mut serve = match self.policy {
             Some(policy) if falls_back(policy) => {
+                // An older pipeline may lack the very check that cannot run, so it is never loaded in its place.
+                let unbound = self.unbound.iter().copied().filter(|version| self.has_failed(*version)).max();
                 let newest = there().rev().take(candidates(policy));
+                let newest = newest.filter(|version| unbound < Some(*version) || is_loaded(version));
                 chosen(&newest.filter(|version| !self.is_bad(*version)).collect(), policy)
             }
             Some(policy) => chosen(&there().collect(), policy),
@@ -104,10 +138,6 @@ impl<S: PartialEq> Situation<'_, S> {
             None => there().filter(is_loaded).chain(there().next_back()).collect(),
         };
         serve.retain(|version| !self.went_back(*version));
-        // Not above the policy's choice: the highest version answers all requests that name none.
-        let highest = serve.last().copied();
-        let pins = self.step_pins.iter().filter(|pin| Some(**pin) < highest && self.there.contains_key(*pin));
-        serve.extend(pins);
         serve.extend(there().filter(|version| self.is(*version, |known| known.pinned || known.kept)));
         serve
     }
@@ -138,7 +168,9 @@ impl<S: PartialEq> Situation<'_, S> {
                         known.unloaded.is_some() && known.unloaded.as_ref() == self.there.get(version)
                     })
                 };
-                let nothing_else = stay.is_empty() && chosen.iter().any(is_to_come);
+                let own = self.chosen_without_pins();
+                let nothing_else =
+                    !stay.iter().any(|version| own.contains(version)) && own.iter().any(is_to_come);
                 (!nothing_else).then_some(Step::Retire(retire))
             }
         }
@@ -232,7 +264,15 @@ mod tests {
 
         fn next(&self) -> Option<Step> {
             let Self { there, known, policy, eager, .. } = self;
-            Situation { there, policy: policy.as_ref(), known, step_pins: &[], eager: *eager }.next()
+            Situation {
+                there,
+                policy: policy.as_ref(),
+                known,
+                step_pins: &[],
+                unbound: Vec::new(),
+                eager: *eager,
+            }
+            .next()
         }
 
         /// Takes steps until there is none; gives how many.
@@ -393,6 +433,18 @@ mod tests {
         assert_eq!(floor.loaded(), [(1, 0), (2, 0)], "one that was asked for by its number");
     }
 
+    #[test]
+    fn a_pinned_version_is_not_the_default_while_its_successor_is_on_other_nodes() {
+        let (floor, one) = (Floor::with(&[(1, 0)], LATEST), [ModelVersion(1)]);
+        let (there, known, eager) = (&floor.there, &floor.known, floor.eager);
+        let here =
+            Situation { there, policy: Some(&LATEST), known, step_pins: &one, unbound: Vec::new(), eager };
+        assert_eq!(Situation { known: &BTreeMap::new(), ..here.clone() }.pin_only(&[], &one), one);
+        assert_eq!(here.pin_only(&one, &one), one);
+        assert_eq!(here.pin_only(&[], &one), [], "it was the default before");
+        assert_eq!(here.pin_only(&one, &[]), []);
+    }
+
     fn policies() -> impl Strategy<Value = Option<Versions>> {
         prop_oneof![
             Just(Some(LATEST)),
@@ -423,7 +475,7 @@ mod tests {
                 prop_assert_eq!(floor.next(), None);
                 // As long as something was to serve on, something served after every step.
                 let Floor { there, known, policy, eager, .. } = &floor;
-                let chosen = Situation { there, policy: policy.as_ref(), known, step_pins: &[], eager: *eager }.chosen();
+                let chosen = Situation { there, policy: policy.as_ref(), known, step_pins: &[], unbound: Vec::new(), eager: *eager }.chosen();
                 let serves = chosen.iter().any(|version| floor.known.get(version).is_some_and(|known| known.loaded.is_some()));
                 if !had.is_empty() && keeps && serves {
                     prop_assert!(floor.served.iter().all(|serves| *serves), "{:?}", floor.served);

@@ -2,7 +2,7 @@
 
 use std::{fs, sync::Arc, time::Duration};
 
-use lineside_wire::{Executed, Fault, FaultCode, ModelState};
+use lineside_wire::{Executed, Fault, FaultCode, ModelState, ModelVersion, Parameter};
 use tokio::task::JoinSet;
 
 use super::{
@@ -179,7 +179,7 @@ async fn a_new_version_of_a_step_loses_no_request_and_empties_the_cache() {
 async fn a_pinned_version_runs_the_step_and_no_other_request() {
     for on_demand in [false, true] {
         let workshop = chain("echo", "echo");
-        workshop.put("chain/model.toml", &CHAIN.replace("model = \"weld\"", "model = \"weld\"\nversion = 1"));
+        workshop.put("chain/model.toml", &pinning_weld());
         workshop.put("weld/2/model.onnx", "fail");
         let floor = floor(&workshop, |config| config.on_demand = on_demand).await;
         floor.send(request()).await.unwrap();
@@ -241,4 +241,102 @@ async fn pipelines_do_not_nest() {
         let reason = floor.state(name, 1).reason.unwrap();
         assert!(reason.contains("line 8") && reason.contains("pipelines do not nest"), "{reason}");
     }
+}
+
+fn pinning_weld() -> String {
+    CHAIN.replace("model = \"weld\"", "model = \"weld\"\nversion = 1")
+}
+
+#[tokio::test]
+async fn an_older_pipeline_keeps_serving_but_is_never_revived_for_a_missing_model() {
+    let workshop = Workshop::with(&[
+        ("chain/1/model.toml", CHAIN.replace("weld", "cut").as_str()),
+        ("cut/1/model.onnx", "echo"),
+    ]);
+    let explicit = |config: &mut NodeConfig| config.control = ModelControl::Explicit { load: None };
+    let first = floor(&workshop, explicit).await;
+    workshop.put("chain/2/model.toml", CHAIN);
+    first.load("chain").await.unwrap_err();
+    assert_eq!(first.send(request()).await.unwrap().version.0, 1);
+
+    let restarted = floor(&workshop, watching).await;
+    let fault = restarted.send(request()).await.unwrap_err();
+    assert!(
+        fault.code == FaultCode::ModelUnavailable && fault.message.contains("needs the model weld"),
+        "{fault}"
+    );
+    put_version(&workshop, "weld", 1, "echo");
+    eventually("version 2", || ready_versions(&restarted, "chain") == [2]).await;
+    restarted.unload("weld").await.unwrap();
+    assert_eq!(restarted.send(request()).await.unwrap_err().code, FaultCode::ModelUnavailable);
+}
+
+#[tokio::test]
+async fn a_pinned_version_does_not_stand_in_for_the_default() {
+    let workshop = chain("echo", "echo");
+    workshop.put("pinned.toml", &pinning_weld());
+    workshop.put("weld/model.toml", "versions = [2]");
+    workshop.put("weld/2/model.onnx", "corrupt");
+    let floor = floor(&workshop, |_| ()).await;
+    let send = async |model| floor.send(Request::of(model).floats("x", &[1], &[1.0])).await;
+    send("pinned").await.unwrap();
+    for model in ["weld", "chain"] {
+        assert_eq!(send(model).await.unwrap_err().code, FaultCode::ModelUnavailable, "{model}");
+    }
+}
+
+#[tokio::test]
+async fn a_typo_in_a_serving_pipeline_keeps_its_pins() {
+    let workshop = chain("echo", "echo");
+    workshop.put("chain/model.toml", &pinning_weld());
+    workshop.put("weld/2/model.onnx", "echo");
+    let floor = floor(&workshop, |_| ()).await;
+    workshop.put("chain/model.toml", &(pinning_weld() + "oops"));
+    floor.load("weld").await.unwrap();
+    floor.send(request()).await.unwrap();
+    assert!(floor.node.pipelines()[0].models.iter().any(|used| used.version.is_some()));
+}
+
+#[tokio::test]
+async fn a_trial_load_finds_the_pipeline_that_it_would_take_down() {
+    let workshop = chain("echo", "echo");
+    let tensor = |name| format!(r#"[{{"name": "{name}", "datatype": "FP32", "shape": [1], "data": [1.0]}}]"#);
+    workshop.put(
+        "chain/golden/one.json",
+        &format!(r#"{{"inputs": {}, "outputs": {}}}"#, tensor("x"), tensor("y")),
+    );
+    let floor = floor(&workshop, |_| ()).await;
+    for (does, fits) in [("echo", true), ("fail", false)] {
+        let pushed = Workshop::with(&[("weld/2/model.onnx", does)]);
+        let trial = floor.node.validate(pushed.models(), "weld".parse().unwrap(), ModelVersion(2)).await;
+        let trial = trial.unwrap().unwrap();
+        assert_eq!(trial.misfit().is_none(), fits, "{trial:?}");
+    }
+    floor.send(request()).await.unwrap();
+}
+
+#[tokio::test]
+async fn workers_follow_the_steps_or_the_settings_and_an_unused_cache_is_reported() {
+    let workshop = chain("echo", "echo");
+    workshop.put("weld/model.toml", "[instances]\ncount = 5\n[cache]\nbytes_max = 1000000\n");
+    workshop.put("own.toml", &format!("{CHAIN}[instances]\ncount = 3\n"));
+    let floor = floor(&workshop, |_| ()).await;
+    assert_eq!([floor.state("chain", 1).slots, floor.state("own", 1).slots], [5, 3]);
+    assert!(floor.state("chain", 1).engine.unwrap().warnings[0].contains("[cache] of weld"));
+}
+
+#[tokio::test]
+async fn rows_beyond_the_max_batch_size_run_in_parts_and_the_steps_are_reported() {
+    let workshop = chain("echo", "echo");
+    workshop.put("weld/config.pbtxt", "max_batch_size: 2\n");
+    let floor = floor(&workshop, |_| ()).await;
+    let rows = [1.0, 2.0, 3.0, 4.0, 5.0];
+    let response = floor.send(Request::of("chain").floats("x", &[5], &rows)).await.unwrap();
+    assert_eq!((response.floats("y"), response.outputs.len()), (rows.to_vec(), 1));
+    assert_eq!(successes(&floor, "weld").await, 3);
+    let Parameter::Text(steps) = &response.parameters["steps"] else { panic!("{:?}", response.parameters) };
+    assert!(
+        steps.contains(r#"{"name":"second","model":"weld","version":"1","state":"done","time_ms":"#),
+        "{steps}"
+    );
 }

@@ -66,7 +66,7 @@ pub use kind::{TaskRequest, check_sections, effective_settings, imply_task, samp
 pub use predict::DecodedImage;
 #[doc(hidden)]
 pub use predict::is_read_in_place as is_bmp_read_in_place;
-pub use report::split_report;
+pub use report::{report_tensor, split_report};
 #[doc(hidden)]
 pub use table::rejection as table_rejection;
 

@@ -4,7 +4,9 @@
 //! parameters of the response.
 
 use lineside_node_runtime::backend::RunError;
-use lineside_wire::{Datatype, Fault, InferParams, Parameter, Parameters, Tensor, score_report};
+use lineside_wire::{
+    Datatype, Fault, InferParams, InvalidTensor, Parameter, Parameters, Tensor, score_report,
+};
 
 use crate::{
     TaskError, invalid, number,
@@ -85,11 +87,19 @@ pub(crate) fn confidence(scores: &[f32], activation: Activation) -> f32 {
 /// Appends a report, if there is one, to the outputs of a task.
 pub(crate) fn attach(mut outputs: Vec<Tensor>, report: Option<Report>) -> Result<Vec<Tensor>, TaskError> {
     if let Some(report) = report {
-        let json = serde_json::to_vec(&report.parameter()).expect("plain values are JSON");
-        let tensor = Tensor::new(OUTPUT, Datatype::Uint8, vec![json.len() as u64], json.into());
-        outputs.push(tensor.map_err(RunError::from)?);
+        let (name, value) = report.parameter();
+        outputs.push(report_tensor(name, &value).map_err(RunError::from)?);
     }
     Ok(outputs)
+}
+
+/// A last output that [`split_report`] turns into a parameter of the response.
+///
+/// # Errors
+/// The value is too large for a tensor.
+pub fn report_tensor(name: &str, value: &Parameter) -> Result<Tensor, InvalidTensor> {
+    let json = serde_json::json!([name, value]).to_string().into_bytes();
+    Tensor::new(OUTPUT, Datatype::Uint8, vec![json.len() as u64], json.into())
 }
 
 /// Divides what [`Tasks::run`](crate::Tasks::run) returned into the outputs and the parameters of the response.

@@ -135,6 +135,16 @@ fn pinned_version_is_fetched_and_kept_after_newer_ones() {
 }
 
 #[test]
+fn older_pipeline_does_not_stand_in_for_one_that_waits_for_its_models() {
+    let mut cluster = Cluster::of(&MACHINES[..2]);
+    cluster.push("b", "state", 1, 0, "");
+    cluster.push_pipeline("a", 0, "", &[("state", None)]);
+    cluster.0.get_mut("a").unwrap().pipelines[0].version = ModelVersion(2);
+    cluster.push("a", "tray", 2, 0, "").serves = false;
+    assert!(cluster.plan("a").serve.is_empty());
+}
+
+#[test]
 fn conflicting_labels_are_a_problem_that_names_them() {
     let mut cluster = Cluster::of(&MACHINES);
     cluster.push("a", "finder", 1, 0, "line=1");

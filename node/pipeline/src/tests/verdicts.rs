@@ -201,5 +201,6 @@ proptest! {
         prop_assert_eq!(response["verdict"] == "OK", may_be_bent <= bent_max);
         let listed = if threshold <= 0.9 { parts.len().min(top_k as usize) } else { 0 };
         prop_assert_eq!(response["boxes"].as_array().unwrap().len(), listed);
+        prop_assert!(response.get("truncated").is_none());
     }
 }
