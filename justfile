@@ -6,7 +6,7 @@ check: fmt deny alerts
     target/debug/lineside runtime install
     # By itself: models yield to all else that computes, and some stories count what nodes get done.
     cargo test --workspace
-    tests/side-by-side "brokers engine netns" "lint real package page compat upstreams released"
+    tests/side-by-side "brokers engine netns" "lint real package page compat upstreams wasm released"
 
 # Formatting.
 fmt:
@@ -21,6 +21,10 @@ lint:
 deny:
     cargo deny --workspace check bans licenses sources
 
+# Known vulnerabilities of every dependency. Needs the internet, so it is no part of `just check`.
+audit:
+    cargo deny --workspace check advisories
+
 # The alert rules, against series that they must and must not fire on. Needs promtool (Debian: prometheus).
 alerts:
     promtool test rules deploy/config/alerts.test.yml
@@ -28,6 +32,10 @@ alerts:
 # All tests that need no extra system package.
 test:
     cargo test --workspace
+
+# The fairness of the job runner behind a full-size queue.
+long-queue jobs="50000":
+    LINESIDE_QUEUED_JOBS={{jobs}} cargo test -p lineside-jobs --test runner long_queue
 
 # Whole clusters in virtual time, a seed each: as many as you like, e.g. `just simulate 0..100000`.
 simulate seeds="0..20000":
@@ -57,6 +65,11 @@ brokers *args="":
     cargo test --workspace --no-run --quiet
     tests/brokers/run {{args}}
 
+# A camera that overwrites one file five times a second: prints how long stale results stay. 1,000 images take 200 s.
+camera images="1000":
+    cargo test --workspace --no-run --quiet
+    LINESIDE_CAMERA_IMAGES={{images}} tests/python/pytest brokers -s -k test_folder_camera
+
 # Routes to a second cluster and to a mock; with --all, also to tritonserver and llama.cpp. Other arguments go to pytest.
 upstreams *args="":
     cargo test --workspace --no-run --quiet
@@ -82,6 +95,11 @@ page *args="":
     cargo test --workspace --no-run --quiet
     tests/page/run {{args}}
 
+# WebAssembly modules, compiled from C: the guide's example, and some that misbehave. Arguments go to pytest.
+wasm *args="":
+    cargo test --workspace --no-run --quiet
+    tests/wasm/run {{args}}
+
 # What worked with each release must still work: names, answers and data directories.
 released *args="":
     cargo test --workspace --no-run --quiet
@@ -97,17 +115,18 @@ package-test *args="":
     cargo test --workspace --no-run --quiet
     tests/package/run {{args}}
 
-# What continuous integration leaves out, for a release: the small build, README's first command, the packages, and the instructions per request. Needs valgrind.
+# What continuous integration leaves out, for a release: the small build, README's first command, the packages, WebAssembly in optimised code, and the instructions per request. Needs valgrind.
 release:
     valgrind --version
     cargo clippy --no-default-features -- -D warnings
     cargo run --release -- demo --exit
     BINARY=target/release/lineside tests/package/run
+    BINARY=target/release/lineside tests/wasm/run
     {{ just_executable() }} bench gateway --instructions --check
 
 # The fuzz targets, a minute each. Needs cargo-fuzz and a nightly toolchain.
 fuzz seconds="60":
-    cd tests/fuzz && for target in frame message serve token identity enrolment jsonrpc oip openai upstream prediction model gguf table bmp tool_calls; do seeds=seeds/$(echo $target | sed s/serve/frame/); mkdir -p corpus/$target && cargo +nightly fuzz run --fuzz-dir . $target corpus/$target $seeds -- -max_total_time={{seconds}} || exit 1; done
+    cd tests/fuzz && for target in frame message serve token identity enrolment jsonrpc oip openai upstream prediction model gguf table bmp tool_calls pipeline wasm_result; do seeds=seeds/$(echo $target | sed s/serve/frame/); mkdir -p corpus/$target && cargo +nightly fuzz run --fuzz-dir . $target corpus/$target $seeds -- -max_total_time={{seconds}} || exit 1; done
 
 # Fetches published models into models/real, a repository to serve (380 MB). Arguments name some of them.
 models *args="":
@@ -118,10 +137,10 @@ sample-models:
     python3 -B models/make.py
     python3 -B models/make.py --check
 
-# Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), latency, rpc, gateway, forms, engine, generate, jobs, copies, failover, upstreams, json or start; see docs/reference/benchmarks.md.
+# Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), latency, pipeline, rpc, gateway, forms, engine, generate, jobs, copies, failover, upstreams, json or start; see docs/reference/benchmarks.md.
 bench what="table" *args="":
     cargo build --profile dist -p lineside -p lineside-bench
-    {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "latency" { "tests/bench/peers/latency" } else if what == "upstreams" { "PYTHONPATH=tests/python python3 -B tests/bench/peers/upstreams.py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}
+    {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "latency" { "tests/bench/peers/latency" } else if what == "pipeline" { "tests/bench/peers/pipeline" } else if what == "upstreams" { "PYTHONPATH=tests/python python3 -B tests/bench/peers/upstreams.py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}
 
 # Where the instructions of a small request go: callgrind's profiles of `up`, a gateway and a node, from a build with symbols.
 profile dir="target/profile":

@@ -31,3 +31,8 @@ fn every_seed_and_its_neighbours_pass_the_responses_parser() {
 fn every_seed_and_its_neighbours_pass_the_completions_parser() {
     stable::try_all("openai", NEIGHBOURS, gateway::completions);
 }
+
+#[test]
+fn every_seed_and_its_neighbours_pass_the_batch_file_parser() {
+    stable::try_all("openai", NEIGHBOURS, gateway::batch_file);
+}

@@ -111,7 +111,7 @@ fn failed(row: &MemberRow, reason: &str) -> NodeChange {
 /// The sessions of a model, and those that run nothing, by what each node has to do.
 pub(crate) fn sessions(rows: &[MemberRow], model: &str, loads: &BTreeMap<NodeId, u64>) -> Sessions {
     let mut sum = Sessions::default();
-    for row in rows.iter().filter(|row| is_node(row) && is_present(row)) {
+    for (place, row) in rows.iter().enumerate().filter(|(_, row)| is_node(row) && is_present(row)) {
         let Some(node) = row.member.as_ref().filter(|node| !node.draining && !node.cordoned) else {
             continue;
         };
@@ -124,6 +124,7 @@ pub(crate) fn sessions(rows: &[MemberRow], model: &str, loads: &BTreeMap<NodeId,
         let of_model = if slots == 0 { node.load.slots } else { slots.min(node.load.slots) };
         let busy = loads.get(&row.node).copied().unwrap_or_default();
         let free = u64::from(node.load.slots).saturating_sub(busy).min(of_model.into());
+        sum.nodes |= 1 << (place % 64);
         sum.all += of_model as usize;
         sum.free += usize::try_from(free).unwrap_or(usize::MAX);
     }
@@ -308,8 +309,8 @@ mod tests {
     #[test]
     fn only_sessions_of_nodes_that_serve_the_model_are_free_for_it() {
         let busy = BTreeMap::from([(NodeId::from_bytes([1; 16]), 3)]);
-        assert_eq!(sessions(&members(), "add", &BTreeMap::new()), Sessions { all: 2, free: 2 });
-        assert_eq!(sessions(&members(), "add", &busy), Sessions { all: 2, free: 1 });
+        assert_eq!(sessions(&members(), "add", &BTreeMap::new()), Sessions { all: 2, free: 2, nodes: 1 });
+        assert_eq!(sessions(&members(), "add", &busy), Sessions { all: 2, free: 1, nodes: 1 });
         assert_eq!(sessions(&members(), "weld", &busy), Sessions::default());
     }
 

@@ -14,7 +14,7 @@ mod wire;
 pub use certs::{enrolment, identity, token};
 pub use gateway::{jsonrpc, oip};
 pub use mesh::serve;
-pub use node::{bmp, gguf, model, table, tool_calls};
+pub use node::{bmp, gguf, model, pipeline, table, tool_calls};
 pub use prediction::prediction;
 pub use wire::{frame, message};
 
@@ -23,4 +23,5 @@ pub fn openai(bytes: &[u8]) {
     lineside_gateway_upstream::fuzzing::openai(bytes);
     gateway::responses(bytes);
     gateway::completions(bytes);
+    gateway::batch_file(bytes);
 }
