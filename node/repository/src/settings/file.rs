@@ -337,12 +337,12 @@ fn unknown_key(message: &str) -> Option<(&str, Vec<&str>)> {
     Some((words.next()?, words.collect()))
 }
 
-/// The known word that differs in the fewest letters, if it is few.
+/// The known word that differs in the fewest letters, if it is few. Two swapped letters count as one.
 pub fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
     if word.len() > WORD_BYTES_MAX {
         return None;
     }
-    let apart = |known: &str| strsim::generic_levenshtein(&Vec::from(word), &Vec::from(known));
+    let apart = |known: &str| strsim::osa_distance(word, known);
     let (distance, near) = known.iter().map(|known| (apart(known), *known)).min()?;
     (distance <= (word.len() / 3).max(1)).then_some(near)
 }

@@ -136,7 +136,7 @@ fn what_is_wrong_is_told_with_file_line_and_key() {
     let section = told("[perdict]\n");
     assert!(section.contains("did you mean \"predict\"?"), "{section}");
     let top = told("zebra = 1\n");
-    assert!(top.contains("generate, predict, ") && top.contains(", embed"), "{top}");
+    assert!(top.contains("wasm, predict, ") && top.contains(", embed"), "{top}");
     let inner = told("[queue]\nperdict = 1\n");
     assert!(!inner.contains("predict"), "{inner}");
     let strange = told("[embed]\nzebra = 1\n");
