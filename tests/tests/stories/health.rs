@@ -141,11 +141,15 @@ async fn a_version_that_rejects_calls_over_quic_degrades_the_cluster_until_it_is
             sleep(Duration::from_secs(1)).await;
         }
     };
-    let message = tokio::select! {
-        message = status(&floor, "gateway", DEGRADED, ("requests", true), SHOWN_WITHIN) => message,
+    // The warning about the HTTP client is still there, and the update itself can degrade the cluster for a moment.
+    let is_blamed = eventually("the update is named", SHOWN_WITHIN, async || {
+        let message = status(&floor, "gateway", DEGRADED, ("requests", true), SHOWN_WITHIN).await;
+        if message.contains("now version 2") { Ok(()) } else { Err(message) }
+    });
+    tokio::select! {
+        () = is_blamed => {}
         () = calls => unreachable!(),
-    };
-    assert!(message.contains("now version 2"), "{message}");
+    }
 
     fs::remove_dir_all(model.join("2")).unwrap();
     status(&floor, "gateway", OK, ("requests", false), PATIENCE).await;

@@ -290,7 +290,13 @@ async fn who_was_off_for_a_month_runs_nothing_twice() {
     .await;
     floor.member_mut("press").kill();
 
+    // A machine that was off has booted anew. Within one boot, a month would be a jump of the clock.
+    let saved_clock = floor.member_mut("press").data().join("jobs/clock");
+    let mut saved: Value = serde_json::from_slice(&std::fs::read(&saved_clock).unwrap()).unwrap();
+    saved["boot_id"] = json!("an earlier boot");
+    std::fs::write(saved_clock, saved.to_string()).unwrap();
     let clock = WrongClock::ahead(&floor.path("."), MONTH);
+
     floor.watch_at(MONTH);
     floor.restart_as("press", |plan| clock.on(plan)).await;
     let mut http = floor.http("press");
