@@ -20,7 +20,7 @@ impl SecondEndpoint {
     /// The endpoint, opened now with these settings if this is its first use.
     pub(crate) fn open(&self, around: &PeerContext, config: MeshConfig) -> Option<&Mesh> {
         let open = || {
-            let presence = Arc::new(Unheard(Arc::clone(&around.presence)));
+            let presence = Arc::new(SecondaryPresence(Arc::clone(&around.presence)));
             let service = Arc::clone(&around.service);
             let mesh = Mesh::bind(config, around.credentials.clone(), presence, service);
             mesh.inspect_err(|error| debug!(%error, "a second endpoint cannot be opened")).ok()
@@ -34,10 +34,10 @@ impl SecondEndpoint {
     }
 }
 
-/// Says who we are, and hears nothing: who comes and goes is told by the connections that are always there.
-struct Unheard(Arc<dyn Presence>);
+/// Reports no arrivals or departures: the connections that are always there do that.
+struct SecondaryPresence(Arc<dyn Presence>);
 
-impl Presence for Unheard {
+impl Presence for SecondaryPresence {
     fn greeting(&self) -> Greeting {
         self.0.greeting()
     }
@@ -46,5 +46,8 @@ impl Presence for Unheard {
 
     fn lost(&self, _: NodeId) {}
 
-    fn gossip(&self, _: NodeId, _: Bytes) {}
+    // The peer cannot tell this endpoint from the first, and may gossip over it: dropping that would split the cluster.
+    fn gossip(&self, from: NodeId, packet: Bytes) {
+        self.0.gossip(from, packet);
+    }
 }

@@ -2,7 +2,8 @@
 
 use std::{io::ErrorKind, sync::atomic::Ordering::SeqCst};
 
-use lineside_mesh::{CallFailure, Outbound, Tunnel};
+use bytes::Bytes;
+use lineside_mesh::{CallFailure, Outbound, Tunnel, testing::Seen};
 use lineside_wire::{Empty, FaultCode, Role, method};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, split},
@@ -34,6 +35,16 @@ async fn bytes_go_both_ways_and_one_end_leaves_the_other_way_open() {
     assert!(got.starts_with(b"hello") && got.ends_with(b"ended") && got[5..got.len() - 5] == sent);
     press.held.until_ended(1).await;
     assert_eq!(press.held.made.load(SeqCst), 0, "nothing was reset");
+}
+
+#[tokio::test]
+async fn gossip_arrives_when_the_only_connection_is_that_of_a_tunnel() {
+    let floor = Floor::new();
+    let press = floor.member("press");
+    let mut gateway = floor.member("gateway");
+    let _open = tunnel(&gateway, &press, Far::Echoes).await;
+    press.mesh.send_gossip(gateway.destination(), Bytes::from_static(b"news"));
+    gateway.sees(&Seen::Gossip(press.identity.node(), Bytes::from_static(b"news"))).await;
 }
 
 #[tokio::test]
