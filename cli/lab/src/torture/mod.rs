@@ -183,10 +183,17 @@ async fn torture(
     let gateways = GATEWAYS.map(|name| relays[name].address());
     let client = connect(cluster.home().client(), gateways).await?;
     let admin = connect(cluster.home().admin(), gateways).await?;
-    let http = GATEWAYS
+    let http: Vec<_> = GATEWAYS
         .into_iter()
         .map(|name| Ok(cluster.gateway_addresses(name)?.1))
         .collect::<Result<_, LabError>>()?;
+    // Streams are created only while all three servers are up: early faults could keep that from ever happening.
+    if !cluster.home().plan().engine.is_empty() {
+        progress.step("waiting until jobs are replicated");
+        load::wait_for_replication(&http)
+            .await
+            .or_fail("jobs are not replicated", "see the gateways' logs")?;
+    }
     progress.step("waiting for a text that nothing disturbs");
     let text = load::undisturbed(&client).await.or_fail("the language model writes no text", "")?;
     let load = Load::start(load::Options {

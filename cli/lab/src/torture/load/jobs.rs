@@ -1,9 +1,9 @@
 //! Jobs: each that got a receipt must have its answer in the end, whatever was killed meanwhile, the servers with copies of
 //! jobs included.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, error::Elapsed, sleep, timeout};
 
 use super::Shared;
 use crate::Http;
@@ -16,6 +16,21 @@ const RECEIPT_WITHIN: Duration = Duration::from_secs(3);
 
 /// How long the jobs may take once nothing breaks any more: pauses between tries are longer than that of a restart.
 const DONE_WITHIN: Duration = Duration::from_secs(120);
+
+/// How long the NATS servers may take to elect a leader and to create their streams: about 10 s on a busy machine.
+const REPLICATED_WITHIN: Duration = Duration::from_secs(90);
+
+/// Waits until each gateway replicates the jobs that it accepts.
+pub(in crate::torture) async fn wait_for_replication(gateways: &[SocketAddr]) -> Result<(), Elapsed> {
+    let all = async {
+        for &address in gateways {
+            while !submit(&mut Http::new(address), 0).await.is_some_and(|receipt| receipt.is_copied) {
+                sleep(EVERY).await;
+            }
+        }
+    };
+    timeout(REPLICATED_WITHIN, all).await
+}
 
 /// Hands in jobs as long as there is load, then looks for their answers.
 pub(super) async fn hand_in(shared: Arc<Shared>) {

@@ -44,6 +44,7 @@ use crate::{
 };
 use walker::Walker;
 
+pub(super) use jobs::wait_for_replication;
 pub use texts::Texts;
 pub(super) use texts::{TEXT_MODEL, undisturbed};
 pub(super) use versions::{PUSHED_MODEL, PUSHED_ONNX};
