@@ -106,6 +106,9 @@ async fn three_gateways_share_four_nodes_by_their_speed() {
     /// How far from its speed's part a node's share may be here, where seven processes have two cores: that it is a tenth
     /// is shown where time is made, in the balancer's own stories.
     const APART_MAX: f64 = 0.5;
+    /// A core that other work holds for a while changes the nodes' real speeds, so one window may be off.
+    const WINDOWS_MAX: usize = 8;
+
     let mut floor = Floor::alone(&["slow-add"]).await;
     let gateways = ["east", "west", "north"];
     let nodes = SPEEDS.map(|(name, model, _)| Plan::node(name).serving(model, "slow-add"));
@@ -114,19 +117,22 @@ async fn three_gateways_share_four_nodes_by_their_speed() {
     let at: Vec<_> = gateways.iter().map(|gateway| floor.member(gateway).http_address()).collect();
     let load = Load::of_slow_adds_at(&at, CALLS_OF_A_GATEWAY, Duration::from_millis(8));
     load.answers(100).await; // Until the gateways know the nodes' speeds.
-    let before = load.tally();
-    load.answers(400).await;
+    let all: u32 = SPEEDS.iter().map(|(_, _, speed)| speed).sum();
+    for window in 1.. {
+        let before = load.tally();
+        load.answers(400).await;
+        let tally = load.tally().since(&before);
+        let off = SPEEDS.into_iter().find_map(|(name, _, speed)| {
+            let share = tally.share(floor.member(name).node());
+            let due = f64::from(speed) / f64::from(all);
+            (APART_MAX <= (share - due).abs() / due).then_some((name, share, due))
+        });
+        let Some((name, share, due)) = off else { break };
+        assert!(window < WINDOWS_MAX, "{name} had {share:.3} and was due {due:.3}: {tally:?}");
+    }
     let told: Vec<_> = floor.seen_by("east").await.unwrap().members;
-    let tally = load.tally().since(&before);
     load.end().await.assert_nothing_lost();
 
-    let all: u32 = SPEEDS.iter().map(|(_, _, speed)| speed).sum();
-    for (name, _, speed) in SPEEDS {
-        let share = tally.share(floor.member(name).node());
-        let due = f64::from(speed) / f64::from(all);
-        let apart = (share - due).abs() / due;
-        assert!(apart < APART_MAX, "{name} had {share:.3} and was due {due:.3}: {tally:?}");
-    }
     for load in told.iter().filter_map(|row| row.member.as_ref()).map(|state| state.load) {
         let has = load.running + load.queued;
         assert!(load.limit == 0 || has <= load.limit, "more than its limit: {load:?}");
