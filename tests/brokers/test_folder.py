@@ -136,8 +136,14 @@ def test_several_members_divide_one_folder_and_take_over_from_a_dead_one(tmp_pat
                 (sums / f"{number}.json").write_text(add(number, 1))
             return number
 
+        def top_up(count):
+            # Unbounded, the backlog would outgrow every timeout on a slow machine.
+            if sum(not path.name.endswith(RESULT) for path in sums.glob("*.json")) - len(results()) < 200:
+                drop(count)
+            return True
+
         def both_have_some():
-            drop(10)
+            top_up(10)
             return press.stored() > 20 < weld.stored()
 
         press.wait_until(both_have_some)
@@ -147,7 +153,7 @@ def test_several_members_divide_one_folder_and_take_over_from_a_dead_one(tmp_pat
 
         # One is killed with files that it has, and never comes back.
         had = weld.stored()
-        press.wait_until(lambda: drop(50) and weld.stored() > had + 20)
+        press.wait_until(lambda: top_up(50) and weld.stored() > had + 20)
         weld.kill()
         last = drop(1)
         press.wait_until(lambda: len(results()) == last + 1, timeout=120)
