@@ -229,7 +229,7 @@ def test_a_repeated_request_gets_the_result_of_the_serving_version(default_mosqu
         (tmp_path / "next").rename(tmp_path / "models/add/2")
         press.wait_until(lambda: press.call("/v2/models/add/infer", json.loads(add(1, 2)))["model_version"] == "2")
         # Repeats are compared with the gateway's list of models, which follows the node a moment later.
-        press.wait_until(lambda: "2" in press.fetch("/v2/models/add").json()["versions"])
+        press.wait_until(lambda: (listed := press.fetch("/v2/models/add")) and "2" in listed.json()["versions"])
         assert [ask(), ask()] == [("2", 2)] * 2
         sender.close()
 
