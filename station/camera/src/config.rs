@@ -1,0 +1,181 @@
+//! The settings of a camera, and the source that they name.
+
+use std::{fmt, ops::RangeInclusive, path::PathBuf, time::Duration};
+
+use lineside_http::Url;
+
+use crate::redact;
+
+/// Allowed values of `camera_timeout`. A camera with a wired trigger may be silent for a whole shift.
+pub const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(24 * 3600);
+
+/// Longest URL, in bytes: ffmpeg cuts longer ones.
+const URL_BYTES_MAX: usize = 1000;
+
+/// Where Linux puts video devices. No other path is accepted, or pushed settings could have ffmpeg open any file.
+const DEVICE_PREFIXES: [&str; 3] = ["/dev/video", "/dev/v4l/by-id/", "/dev/v4l/by-path/"];
+
+/// The keys of a station that begin with `camera`.
+#[derive(Clone, PartialEq, Eq)]
+pub struct CameraConfig {
+    /// An HTTP or RTSP URL, or a video device. It may hold a password: show it only through [`redact`].
+    pub url: Option<String>,
+    /// A program with its arguments, which writes images to its standard output.
+    pub command: Vec<String>,
+    /// The user for Basic or Digest authentication.
+    pub user: Option<String>,
+    /// The file with that user's password. It is read again for each connection.
+    pub password_file: Option<PathBuf>,
+    /// The CAs for HTTPS; `None` is the system's.
+    pub ca_file: Option<PathBuf>,
+    /// Time without an image after which the connection or the program is started again.
+    pub timeout: Duration,
+    /// Whether an image counts although it equals the one before.
+    pub allow_frozen: bool,
+}
+
+/// What is wrong, and what to do about it.
+type Problem = (String, &'static str);
+
+pub(crate) enum Source<'a> {
+    Web(Url),
+    Rtsp(Url),
+    Device(&'a str),
+    Command(&'a str, &'a [String]),
+}
+
+impl Default for CameraConfig {
+    fn default() -> Self {
+        Self {
+            url: None,
+            command: Vec::new(),
+            user: None,
+            password_file: None,
+            ca_file: None,
+            // An RTSP stream begins at its next key frame, which takes up to 3 s.
+            timeout: Duration::from_secs(5),
+            allow_frozen: false,
+        }
+    }
+}
+
+impl CameraConfig {
+    /// Returns what is wrong with these settings and the remedy. Neither quotes the URL.
+    #[must_use]
+    pub fn problem(&self) -> Option<(String, &'static str)> {
+        self.source().err()
+    }
+
+    /// Names the camera without any secret.
+    #[must_use]
+    pub fn description(&self) -> String {
+        self.url.as_ref().or(self.command.first()).map(|text| redact(text)).unwrap_or_default()
+    }
+
+    pub(crate) fn source(&self) -> Result<Source<'_>, Problem> {
+        let source = match (&self.url, self.command.split_first()) {
+            (Some(url), None) => parse(url)?,
+            (None, Some((program, arguments))) => Source::Command(program, arguments),
+            (Some(_), Some(_)) => {
+                return Err(("camera and camera_command are both set".into(), "remove one"));
+            }
+            (None, None) => return Err(("no camera is set".into(), "set camera or camera_command")),
+        };
+        let url = match &source {
+            Source::Web(url) | Source::Rtsp(url) => Some(url),
+            Source::Device(_) | Source::Command(..) => None,
+        };
+        let has_login = self.user.is_some() || self.password_file.is_some();
+        let (why, remedy) = if !TIMEOUTS.contains(&self.timeout) {
+            ("camera_timeout is out of range", "use a time from 100ms to 24h")
+        } else if self.ca_file.is_some() && url.is_none_or(|url| url.scheme() != "https") {
+            ("camera_ca_file is set without an https:// camera", "use https://, or remove camera_ca_file")
+        } else if has_login && url.is_none() {
+            ("a device or a command has no login", "remove camera_user and camera_password_file")
+        } else if has_login && url.is_some_and(|url| !url.username().is_empty() || url.password().is_some()) {
+            ("the camera has two logins", "remove the one in the URL")
+        } else if self.user.is_some() != self.password_file.is_some() {
+            ("only one of camera_user and camera_password_file is set", "set both")
+        } else {
+            return Ok(source);
+        };
+        Err((why.to_owned(), remedy))
+    }
+}
+
+impl fmt::Debug for CameraConfig {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("CameraConfig").field(&self.description()).finish()
+    }
+}
+
+fn parse(text: &str) -> Result<Source<'_>, Problem> {
+    // The parser would drop a line break without a word, and `#` cuts a password short.
+    if text.len() > URL_BYTES_MAX || !text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#') {
+        let why =
+            format!("camera has a space, a '#', a character outside ASCII or over {URL_BYTES_MAX} bytes");
+        return Err((why, "percent-encode such characters, or use camera_user and camera_password_file"));
+    }
+    let device = DEVICE_PREFIXES.iter().find_map(|prefix| text.strip_prefix(prefix));
+    if device.is_some_and(|name| !name.is_empty() && !name.contains('/') && !name.starts_with('.')) {
+        return Ok(Source::Device(text));
+    }
+    let url = Url::parse(text).ok().filter(|url| url.has_host() && text.contains("://"));
+    match url {
+        Some(url) if matches!(url.scheme(), "http" | "https") => Ok(Source::Web(url)),
+        Some(url) if matches!(url.scheme(), "rtsp" | "rtsps") => Ok(Source::Rtsp(url)),
+        _ => Err((
+            "camera is neither an http://, https://, rtsp:// or rtsps:// URL nor a device like /dev/video0"
+                .into(),
+            "correct it, or use camera_command for another source",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn camera(url: &str) -> CameraConfig {
+        CameraConfig { url: Some(url.to_owned()), ..CameraConfig::default() }
+    }
+
+    #[test]
+    fn only_listed_schemes_and_devices_are_accepted() {
+        for url in ["http://cam/a.jpg", "rtsp://a:b@cam:554/1?x=1", "/dev/video0", "/dev/v4l/by-id/usb-1.2"] {
+            assert_eq!(camera(url).problem(), None, "{url}");
+        }
+        let rejected =
+            ["file:///a.jpg", "concat:a|b", "-i", "/dev/video0/../null", "/dev/v4l/by-id/..", "rtsp:a"];
+        for url in rejected.into_iter().chain(["rtsp://cam/a\nfile b", "http:a:b@cam", ""]) {
+            assert!(camera(url).problem().is_some(), "{url}");
+        }
+    }
+
+    #[test]
+    fn setting_without_effect_is_rejected_by_name() {
+        let (user, file) = (Some("admin".to_owned()), Some(PathBuf::from("cam.key")));
+        let login = |url| CameraConfig { user: user.clone(), password_file: file.clone(), ..camera(url) };
+        assert_eq!(login("http://cam").problem(), None);
+        for (config, word) in [
+            (login("/dev/video0"), "no login"),
+            (login("http://a:b@cam"), "two logins"),
+            (CameraConfig { user: None, ..login("http://cam") }, "camera_user"),
+            (CameraConfig { ca_file: file.clone(), ..camera("rtsps://cam") }, "camera_ca_file"),
+            (CameraConfig { command: vec!["grab".into()], ..camera("http://cam") }, "both"),
+            (CameraConfig { timeout: Duration::ZERO, ..camera("http://cam") }, "camera_timeout"),
+            (CameraConfig::default(), "no camera"),
+        ] {
+            assert!(config.problem().unwrap().0.contains(word), "{word}");
+        }
+    }
+
+    #[test]
+    fn password_is_never_shown() {
+        for url in ["rtsp://a:hunter2@cam/1", "ftp://a:hunter2@cam", "http://cam/?pwd=hunter2"] {
+            let config = camera(url);
+            let shown = format!("{config:?} {:?}", config.problem());
+            assert!(!shown.contains("hunter2"), "{shown}");
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Decides which image answers which request, and whether the camera is healthy. Pure state.
+
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+
+use crate::{CameraError, Frame, Health};
+
+/// How long an image repeats before the camera is frozen. A snapshot may repeat until the sensor's next exposure.
+const FROZEN_AFTER: Duration = Duration::from_millis(500);
+
+pub(crate) type Reply = oneshot::Receiver<Result<Frame, CameraError>>;
+
+#[derive(Debug)]
+pub(crate) struct Feed {
+    allow_frozen: bool,
+    /// The last usable image. It outlives a restart, after which a frozen camera sends it again.
+    last: Option<Frame>,
+    /// One for each caller that still waits.
+    requests: Vec<(Instant, oneshot::Sender<Result<Frame, CameraError>>)>,
+    error: Option<CameraError>,
+    frames: u64,
+    pub(crate) restarts: u64,
+}
+
+impl Feed {
+    pub(crate) fn new(allow_frozen: bool) -> Self {
+        let error = Some(CameraError::Starting);
+        Self { allow_frozen, last: None, requests: Vec::new(), error, frames: 0, restarts: 0 }
+    }
+
+    pub(crate) fn request(&mut self, after: Instant) -> Reply {
+        let (sender, reply) = oneshot::channel();
+        self.requests.retain(|(_, sender)| !sender.is_closed());
+        match (&self.error, &self.last) {
+            (Some(error), _) => drop(sender.send(Err(error.clone()))),
+            (None, Some(last)) if last.arrived >= after => drop(sender.send(Ok(last.clone()))),
+            (None, _) => self.requests.push((after, sender)),
+        }
+        reply
+    }
+
+    /// The earliest instant after which somebody wants an image.
+    pub(crate) fn next_request(&self) -> Option<Instant> {
+        self.requests.iter().filter(|(_, sender)| !sender.is_closed()).map(|(after, _)| *after).min()
+    }
+
+    /// Takes an image, and returns whether it is usable.
+    pub(crate) fn publish(&mut self, frame: Frame) -> bool {
+        if let Some(last) = self.last.as_ref().filter(|last| !self.allow_frozen && last.bytes == frame.bytes)
+        {
+            if frame.arrived.saturating_duration_since(last.arrived) >= FROZEN_AFTER {
+                self.fail(CameraError::Frozen);
+            }
+            return false;
+        }
+        for (_, sender) in self.requests.extract_if(.., |(after, _)| frame.arrived >= *after) {
+            drop(sender.send(Ok(frame.clone())));
+        }
+        (self.last, self.error) = (Some(frame), None);
+        self.frames += 1;
+        true
+    }
+
+    pub(crate) fn fail(&mut self, error: CameraError) {
+        // An image from after the recovery could show a later part.
+        for (_, sender) in self.requests.drain(..) {
+            drop(sender.send(Err(error.clone())));
+        }
+        self.error = Some(error);
+    }
+
+    pub(crate) fn error(&self) -> Option<&CameraError> {
+        self.error.as_ref()
+    }
+
+    pub(crate) fn health(&self) -> Health {
+        let last_frame = self.last.as_ref().map(|frame| frame.arrived);
+        Health { error: self.error.clone(), frames: self.frames, restarts: self.restarts, last_frame }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct TestFeed(Feed, Instant);
+
+    impl TestFeed {
+        /// It has received the image "a" at 0 ms.
+        fn new(allow_frozen: bool) -> Self {
+            let mut feed = Self(Feed::new(allow_frozen), tokio::time::Instant::now().into_std());
+            assert_eq!(result(&mut feed.request(0)), "starting");
+            feed.publish("a", 0);
+            feed
+        }
+
+        fn publish(&mut self, bytes: &'static str, ms: u64) {
+            let arrived = self.1 + Duration::from_millis(ms);
+            self.0.publish(Frame { bytes: bytes.into(), media_type: "image/png", arrived });
+        }
+
+        fn request(&mut self, ms: u64) -> Reply {
+            self.0.request(self.1 + Duration::from_millis(ms))
+        }
+    }
+
+    fn result(reply: &mut Reply) -> String {
+        match reply.try_recv() {
+            Ok(Ok(frame)) => String::from_utf8(frame.bytes.into()).unwrap(),
+            Ok(Err(error)) => error.code().to_owned(),
+            Err(_) => "waiting".to_owned(),
+        }
+    }
+
+    #[test]
+    fn request_gets_the_first_image_that_began_after_it() {
+        let mut feed = TestFeed::new(false);
+        let mut reply = feed.request(50);
+        feed.publish("b", 49);
+        assert_eq!(result(&mut reply), "waiting");
+        feed.publish("c", 80);
+        feed.publish("d", 120);
+        assert_eq!(result(&mut reply), "c");
+    }
+
+    #[test]
+    fn repeated_image_is_never_delivered_and_ends_as_frozen() {
+        let mut feed = TestFeed::new(false);
+        let mut reply = feed.request(10);
+        feed.publish("a", 499);
+        assert_eq!(result(&mut reply), "waiting");
+        feed.publish("a", 500);
+        assert_eq!([result(&mut reply), result(&mut feed.request(510))], ["frozen"; 2]);
+        feed.publish("b", 540);
+        assert_eq!(feed.0.error(), None);
+    }
+
+    #[test]
+    fn repeated_image_counts_where_it_is_allowed() {
+        let mut feed = TestFeed::new(true);
+        let mut reply = feed.request(10);
+        feed.publish("a", 900);
+        assert_eq!(result(&mut reply), "a");
+    }
+
+    #[test]
+    fn cancelled_requests_do_not_pile_up() {
+        let mut feed = TestFeed::new(false);
+        (1..100).for_each(|ms| drop(feed.request(ms)));
+        assert_eq!((feed.0.requests.len(), feed.0.next_request()), (1, None));
+    }
+}

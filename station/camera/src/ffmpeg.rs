@@ -1,0 +1,83 @@
+//! The ffmpeg command lines for RTSP streams and video devices.
+
+use lineside_http::Url;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use crate::{
+    CameraConfig, CameraError,
+    program::Program,
+    secret::{Login, set_login},
+};
+
+/// Each decoder thread holds back one frame.
+const DECODER: &str = "-hide_banner -nostdin -loglevel error -flags low_delay -threads 1";
+
+/// Each frame once, as BMP, which is lossless and costs almost nothing to write and to read.
+const OUTPUT: &str = "-map 0:v:0 -fps_mode passthrough -threads 1 -c:v bmp -pix_fmt bgr24 -flush_packets 1 -f image2pipe pipe:1";
+
+/// What an RTSP server can make ffmpeg open. Files are not among them.
+const RTSP_PROTOCOLS: &str = "rtsp,rtsps,rtp,tcp,tls";
+
+pub(crate) fn device(path: &str) -> Program {
+    program(&["-protocol_whitelist", "file", "-f", "v4l2", "-i", path], String::new(), Vec::new())
+}
+
+pub(crate) fn rtsp(mut url: Url, config: &CameraConfig) -> Result<Program, CameraError> {
+    let mut secrets = Vec::from_iter(url.query().map(str::to_owned));
+    if let Some(Login { user, password }) = Login::take(&mut url, config)? {
+        let encode = |text| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+        set_login(&mut url, &encode(&user), Some(&encode(&password)));
+        secrets.extend([encode(&password), password.clone()]);
+    }
+    // It ends an ffmpeg whose member was killed while the camera is silent. Otherwise the member's timeout comes first.
+    let timeout = (config.timeout * 2).as_micros().min(i32::MAX as u128).to_string();
+    let options =
+        [("rtsp_transport", "tcp"), ("timeout", &timeout), ("probesize", "32"), ("analyzeduration", "0")];
+    if secrets.is_empty() {
+        let options = options.map(|(key, value)| [format!("-{key}"), value.to_owned()]);
+        let mut input = Vec::from_iter(options.iter().flatten().map(String::as_str));
+        input.extend(["-protocol_whitelist", RTSP_PROTOCOLS, "-f", "rtsp", "-i", url.as_str()]);
+        return Ok(program(&input, String::new(), secrets));
+    }
+    // Every user of the machine can read arguments, so this URL goes into a playlist on the standard input.
+    let options = options.map(|(key, value)| format!("option {key} {value}\n")).concat();
+    let playlist = format!("ffconcat version 1.0\nfile '{}'\n{options}", url.as_str().replace('\'', r"'\''"));
+    let input = format!(
+        "-probesize 32 -analyzeduration 0 -protocol_whitelist pipe,{RTSP_PROTOCOLS} -f concat -safe 0 -i pipe:0"
+    );
+    Ok(program(&Vec::from_iter(input.split(' ')), playlist, secrets))
+}
+
+fn program(input: &[&str], stdin: String, secrets: Vec<String>) -> Program {
+    let arguments = DECODER.split(' ').chain(input.iter().copied()).chain(OUTPUT.split(' '));
+    let arguments = arguments.map(str::to_owned).collect();
+    Program { name: "ffmpeg".to_owned(), arguments, stdin, secrets, is_steady: true }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(url: &str) -> Program {
+        rtsp(url.parse().unwrap(), &CameraConfig::default()).unwrap()
+    }
+
+    #[test]
+    fn url_is_one_argument() {
+        assert!(
+            line("rtsp://cam/a;b$(c)").arguments.windows(2).any(|pair| pair == ["-i", "rtsp://cam/a;b$(c)"])
+        );
+    }
+
+    #[test]
+    fn url_with_a_secret_is_no_argument() {
+        for (url, quoted) in [
+            ("rtsp://a:hunter2%40@cam/it's", r"file 'rtsp://a:hunter2%40@cam/it'\''s'"),
+            ("rtsp://cam/1?pwd=hunter2", "file 'rtsp://cam/1?pwd=hunter2'"),
+        ] {
+            let program = line(url);
+            assert!(!program.arguments.concat().contains("hunter2"));
+            assert_eq!(program.stdin.lines().nth(1), Some(quoted));
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! A child process that writes images to its standard output.
+
+use std::{collections::VecDeque, convert::Infallible, process::Stdio, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    process::{Child, ChildStderr, ChildStdout, Command},
+    time::timeout,
+};
+
+use crate::{
+    CameraError, Splitter,
+    driver::{Chunks, Shared, drain},
+    pace::Pace,
+    redact,
+};
+
+/// Bytes of one read: the size of a pipe on Linux.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Longest line of the standard error that is kept.
+const LINE_BYTES_MAX: u64 = 2048;
+
+/// Last lines of the standard error that an error quotes. ffmpeg names the cause before the consequence.
+const LINES_MAX: usize = 3;
+
+/// Longest wait for the exit status and the last words of a program that has closed its output.
+const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
+
+pub(crate) struct Program {
+    pub(crate) name: String,
+    pub(crate) arguments: Vec<String>,
+    /// Shorter than a pipe, so that writing it never waits.
+    pub(crate) stdin: String,
+    /// Texts that are removed from its messages.
+    pub(crate) secrets: Vec<String>,
+    /// Whether its images come at a frame rate, and not one for each part.
+    pub(crate) is_steady: bool,
+}
+
+impl Program {
+    pub(crate) fn command(name: &str, arguments: &[String]) -> Self {
+        let (name, arguments) = (name.to_owned(), arguments.to_vec());
+        Self { name, arguments, stdin: String::new(), secrets: Vec::new(), is_steady: false }
+    }
+}
+
+/// Runs a program until it fails, and then kills it.
+pub(crate) async fn read(
+    program: Program,
+    stall: Duration,
+    shared: &Shared,
+) -> Result<Infallible, CameraError> {
+    let mut command = Command::new(&program.name);
+    command.args(&program.arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    #[cfg(unix)]
+    command.process_group(0);
+    let mut child = command.kill_on_drop(true).spawn().map_err(|error| {
+        CameraError::Down(format!(
+            "cannot run {}: {error}; install it on this machine",
+            redact(&program.name)
+        ))
+    })?;
+    let mut stdin = child.stdin.take().expect("it is piped");
+    let mut running = Running {
+        stdout: child.stdout.take().expect("it is piped"),
+        stderr: Messages::new(child.stderr.take().expect("it is piped")),
+        #[cfg(unix)]
+        _group: ProcessGroup(child.id()),
+        child,
+        program: &program,
+    };
+    // A program that has ended already says why below.
+    drop(stdin.write_all(program.stdin.as_bytes()).await);
+    drop(stdin);
+    drain(&mut running, Splitter::images(), program.is_steady.then(Pace::default), stall, shared).await
+}
+
+struct Running<'a> {
+    #[cfg(unix)]
+    _group: ProcessGroup,
+    child: Child,
+    stdout: ChildStdout,
+    stderr: Messages,
+    program: &'a Program,
+}
+
+impl Chunks for Running<'_> {
+    async fn next(&mut self) -> Result<Bytes, CameraError> {
+        let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+        loop {
+            tokio::select! {
+                read = self.stdout.read_buf(&mut chunk) => return match read {
+                    Ok(1..) => Ok(chunk.freeze()),
+                    Ok(0) | Err(_) => Err(CameraError::Down(self.describe_end().await)),
+                },
+                () = self.stderr.read_line(), if self.stderr.is_open => {}
+            }
+        }
+    }
+}
+
+impl Running<'_> {
+    async fn describe_end(&mut self) -> String {
+        let exit = timeout(EXIT_TIMEOUT, async {
+            while self.stderr.is_open {
+                self.stderr.read_line().await;
+            }
+            self.child.wait().await
+        });
+        let mut text = match exit.await {
+            Ok(Ok(status)) => format!("{} ended ({status})", self.program.name),
+            Ok(Err(_)) | Err(_) => format!("{} closed its output", self.program.name),
+        };
+        let secrets = self.program.secrets.iter().filter(|secret| !secret.is_empty());
+        for line in &self.stderr.lines {
+            let line = secrets.clone().fold(redact(line), |line, secret| line.replace(secret, "***"));
+            text.push_str(": ");
+            text.extend(line.chars().filter(|character| !character.is_control()));
+        }
+        text
+    }
+}
+
+/// The standard error. It is always read, since a full pipe would stop the program.
+struct Messages {
+    pipe: BufReader<ChildStderr>,
+    line: Vec<u8>,
+    /// Whether the line is too long. It is dropped whole, because a part of a URL cannot be redacted.
+    is_too_long: bool,
+    lines: VecDeque<String>,
+    is_open: bool,
+}
+
+impl Messages {
+    fn new(pipe: ChildStderr) -> Self {
+        let pipe = BufReader::new(pipe);
+        Self { pipe, line: Vec::new(), is_too_long: false, lines: VecDeque::new(), is_open: true }
+    }
+
+    /// Cancel safe.
+    async fn read_line(&mut self) {
+        let room = (LINE_BYTES_MAX + 1).saturating_sub(self.line.len() as u64).max(1);
+        let read = (&mut self.pipe).take(room).read_until(b'\n', &mut self.line).await;
+        self.is_open = matches!(read, Ok(1..));
+        let bytes = std::mem::take(&mut self.line);
+        let is_cut = bytes.len() as u64 > LINE_BYTES_MAX && !bytes.ends_with(b"\n");
+        let is_rest = std::mem::replace(&mut self.is_too_long, is_cut);
+        if !is_cut && !is_rest && !bytes.trim_ascii().is_empty() {
+            if self.lines.len() == LINES_MAX {
+                self.lines.pop_front();
+            }
+            self.lines.push_back(String::from_utf8_lossy(bytes.trim_ascii()).into_owned());
+        }
+    }
+}
+
+/// Kills what a script has started, too: it would keep the device.
+#[cfg(unix)]
+struct ProcessGroup(Option<u32>);
+
+#[cfg(unix)]
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        use rustix::process::{Pid, Signal, kill_process_group};
+
+        if let Some(group) = self.0.and_then(|id| Pid::from_raw(id.try_into().ok()?)) {
+            // It fails if all of them have ended.
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+    }
+}

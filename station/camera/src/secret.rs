@@ -1,0 +1,84 @@
+//! The login of a camera, and how it stays out of texts.
+
+use std::{fs::File, io::Read as _};
+
+use lineside_http::Url;
+use percent_encoding::percent_decode_str;
+
+use crate::{CameraConfig, CameraError};
+
+/// Most bytes read from a password file, which may be a device by mistake.
+const PASSWORD_BYTES_MAX: u64 = 1024;
+
+/// Replaces the login and the query of each URL in a text with `***`. Some cameras take their password in the query.
+#[must_use]
+pub fn redact(text: &str) -> String {
+    let Some((before, rest)) = text.split_once("://") else { return text.to_owned() };
+    // A password that is not encoded may have any character, so all up to the last `@` is hidden.
+    let (login, rest) = match rest.rsplit_once('@') {
+        // That `@` may as well be a part of the query.
+        Some((login, _)) if login.contains('?') => return format!("{before}://***"),
+        Some((_, rest)) => ("***@", rest),
+        None => ("", rest),
+    };
+    match rest.split_once('?') {
+        Some((path, query)) => {
+            let after = query.split_once(' ').map(|(_, after)| after).filter(|after| !after.contains('?'));
+            format!(
+                "{before}://{login}{path}?***{}",
+                after.map(|after| format!(" {after}")).unwrap_or_default()
+            )
+        }
+        None => format!("{before}://{login}{rest}"),
+    }
+}
+
+pub(crate) struct Login {
+    pub(crate) user: String,
+    pub(crate) password: String,
+}
+
+impl Login {
+    /// Moves the login out of the URL, or reads that of the settings.
+    pub(crate) fn take(url: &mut Url, config: &CameraConfig) -> Result<Option<Self>, CameraError> {
+        if let (Some(user), Some(path)) = (&config.user, &config.password_file) {
+            let mut text = String::new();
+            File::open(path)
+                .and_then(|file| file.take(PASSWORD_BYTES_MAX).read_to_string(&mut text))
+                .map_err(|error| {
+                    CameraError::Down(format!("cannot read camera_password_file {}: {error}", path.display()))
+                })?;
+            let password = text.lines().next().unwrap_or_default().to_owned();
+            return Ok(Some(Self { user: user.clone(), password }));
+        }
+        let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
+        let login =
+            Self { user: decode(url.username()), password: decode(url.password().unwrap_or_default()) };
+        set_login(url, "", None);
+        Ok((!login.user.is_empty() || !login.password.is_empty()).then_some(login))
+    }
+}
+
+pub(crate) fn set_login(url: &mut Url, user: &str, password: Option<&str>) {
+    // Both fail only without a host, which the settings reject.
+    let _ = (url.set_username(user), url.set_password(password));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn login_and_query_are_hidden() {
+        for (text, shown) in [
+            ("rtsp://cam/1", "rtsp://cam/1"),
+            ("rtsp://a:p@s/s w@cam/1: refused", "rtsp://***@cam/1: refused"),
+            ("open http://cam/a?pwd=x failed", "open http://cam/a?*** failed"),
+            ("http://cam/a?pwd=x@y", "http://***"),
+            ("http://a/?p=x and http://b/?p=y", "http://a/?***"),
+            ("what? me@home", "what? me@home"),
+        ] {
+            assert_eq!(redact(text), shown);
+        }
+    }
+}

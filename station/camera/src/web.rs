@@ -1,0 +1,164 @@
+//! A camera with an HTTP URL. Its response tells whether that is a snapshot or an MJPEG stream.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http_auth::{PasswordClient, PasswordParams};
+use lineside_http::{ClientOptions, RequestBody, SendError, ServiceClient, ServiceResponse, Url};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::{
+    CameraConfig, CameraError, Frame, Splitter,
+    driver::{Chunks, Shared, drain},
+    pace::Pace,
+    secret::Login,
+};
+
+/// Time between snapshots that nobody waits for. They keep the connection, the login and the health current.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Wait after a snapshot that equals the one before: about half a frame.
+const REPEAT_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Reads the camera until it fails.
+pub(crate) async fn read(
+    mut url: Url,
+    config: &CameraConfig,
+    shared: &Shared,
+) -> Result<Infallible, CameraError> {
+    let login = Login::take(&mut url, config)?;
+    let options = ClientOptions { ca_file: config.ca_file.as_deref(), proxy: None };
+    let client = ServiceClient::new(options, url.scheme() == "https").map_err(CameraError::Down)?;
+    let mut session = Session { client, url, login, challenge: None };
+    loop {
+        match timeout(config.timeout, session.fetch()).await.map_err(|_| CameraError::Stalled)?? {
+            Content::Stream(mut response) => {
+                let pace = Some(Pace::default());
+                return drain(&mut response, Splitter::multipart(), pace, config.timeout, shared).await;
+            }
+            Content::Snapshot(frame) => {
+                if !shared.publish(frame) {
+                    sleep(REPEAT_INTERVAL).await;
+                }
+            }
+        }
+        next_snapshot(shared).await;
+    }
+}
+
+/// Waits until a snapshot is due.
+async fn next_snapshot(shared: &Shared) {
+    let idle = Instant::now() + IDLE_INTERVAL;
+    loop {
+        let due = shared.feed().next_request().map_or(idle, Instant::from_std);
+        // A timer would round up to the next millisecond.
+        if due <= Instant::now() {
+            return;
+        }
+        tokio::select! {
+            () = sleep_until(due) => return,
+            () = shared.requested.notified() => {}
+        }
+    }
+}
+
+enum Content {
+    Snapshot(Frame),
+    Stream(ServiceResponse),
+}
+
+struct Session {
+    client: ServiceClient,
+    url: Url,
+    login: Option<Login>,
+    /// The camera's last challenge. No password is sent before one, since Basic would reveal it to a Digest camera's network.
+    challenge: Option<PasswordClient>,
+}
+
+impl Session {
+    async fn fetch(&mut self) -> Result<Content, CameraError> {
+        let requested = Instant::now().into_std();
+        let mut response = self.get().await?;
+        // Also when a nonce has expired.
+        if response.status() == StatusCode::UNAUTHORIZED && self.login.is_some() {
+            self.challenge = Some(challenge(&response.take_headers())?);
+            response = self.get().await?;
+        }
+        let remedy = match response.status() {
+            StatusCode::OK => None,
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Some("check camera_user and the password"),
+            _ => Some("check the URL"),
+        };
+        if let Some(remedy) = remedy {
+            return Err(CameraError::Down(format!("it responds with {}; {remedy}", response.status())));
+        }
+        let headers = response.take_headers();
+        let media_type = headers.get(header::CONTENT_TYPE).map(|value| value.as_bytes().to_ascii_lowercase());
+        if media_type.is_some_and(|media_type| media_type.starts_with(b"multipart/")) {
+            return Ok(Content::Stream(response));
+        }
+        let mut splitter = Splitter::images();
+        loop {
+            let frames = splitter.push(&response.next().await?, requested);
+            if let Some(frame) = frames.map_err(|error| CameraError::Down(error.to_string()))?.pop() {
+                return Ok(Content::Snapshot(frame));
+            }
+        }
+    }
+
+    async fn get(&mut self) -> Result<ServiceResponse, CameraError> {
+        // A proxy in between must not answer with an earlier image.
+        let mut headers =
+            HeaderMap::from_iter([(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"))]);
+        if let (Some(Login { user, password }), Some(challenge)) = (&self.login, &mut self.challenge) {
+            let query = self.url.query().map(|query| format!("?{query}")).unwrap_or_default();
+            let uri = &format!("{}{query}", self.url.path());
+            let request = PasswordParams { username: user, password, uri, method: "GET", body: Some(&[]) };
+            // The library's error would quote the request.
+            let value = challenge.respond(&request).ok().and_then(|value| HeaderValue::try_from(value).ok());
+            let mut value =
+                value.ok_or_else(|| down("its login cannot be sent; use a user name in ASCII"))?;
+            value.set_sensitive(true);
+            headers.insert(header::AUTHORIZATION, value);
+        }
+        let send = || {
+            let body = RequestBody::new(Vec::new(), Arc::default());
+            self.client.send(Method::GET, self.url.clone(), headers.clone(), body)
+        };
+        match send().await {
+            // The camera may have closed the idle connection just now.
+            Err(SendError::Broken(_)) => send().await,
+            response => response,
+        }
+        .map_err(send_error)
+    }
+}
+
+impl Chunks for ServiceResponse {
+    async fn next(&mut self) -> Result<Bytes, CameraError> {
+        self.chunk()
+            .await
+            .map_err(send_error)?
+            .ok_or_else(|| down("its response ended before the next image"))
+    }
+}
+
+/// Chooses Digest where the camera offers both.
+fn challenge(headers: &HeaderMap) -> Result<PasswordClient, CameraError> {
+    let offers = headers.get_all(header::WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
+    let client = offers.fold(PasswordClient::builder(), |builder, offer| builder.challenges(offer)).build();
+    client.map_err(|_| down("it asks for neither Basic nor Digest authentication; turn one of them on"))
+}
+
+fn send_error(error: SendError) -> CameraError {
+    match error {
+        SendError::Connect(why) => down(&format!("cannot connect: {why}")),
+        SendError::LinkDown => down("it no longer acknowledges packets"),
+        SendError::Broken(why) => down(&format!("the connection broke: {why}")),
+    }
+}
+
+fn down(why: &str) -> CameraError {
+    CameraError::Down(why.to_owned())
+}
