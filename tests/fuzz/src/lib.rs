@@ -9,6 +9,7 @@ mod mesh;
 mod node;
 mod parts;
 mod prediction;
+mod station;
 mod wire;
 
 pub use certs::{enrolment, identity, token};
@@ -16,6 +17,7 @@ pub use gateway::{jsonrpc, oip};
 pub use mesh::serve;
 pub use node::{bmp, gguf, model, pipeline, table, tool_calls};
 pub use prediction::prediction;
+pub use station::{camera, modbus};
 pub use wire::{frame, message};
 
 /// OpenAI's protocol: an upstream's response, or a request for a generation.

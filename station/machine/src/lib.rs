@@ -1,0 +1,19 @@
+//! The state machine of a station.
+//!
+//! ```text
+//! idle ── trigger ─► acquiring ── fresh image ─► inferring ── prediction ─► idle, with a result until it is acknowledged
+//!                        └──────── failure, deadline, second trigger ───────► idle, with an error
+//! ```
+//!
+//! OK is a positive statement: it takes a fresh image and a complete prediction that passes, both of this trigger and
+//! both before the deadline. This crate knows no socket, no clock, no camera and no model.
+
+mod machine;
+mod outcome;
+mod signals;
+#[cfg(test)]
+mod tests;
+
+pub use machine::{Counts, Finished, HEARTBEAT_INTERVAL, Input, Machine, Output, State, Timing};
+pub use outcome::{ErrorCode, Finding, Outcome, Verdict};
+pub use signals::{PlcSignals, StationSignals};

@@ -1,0 +1,341 @@
+//! The states of a station and their transitions.
+//!
+//! Inspections are numbered. An input that names an inspection which is over is dropped, so a late image or prediction
+//! never reaches the next part.
+
+use std::time::{Duration, Instant};
+
+use crate::{ErrorCode, Finding, Outcome, PlcSignals, StationSignals};
+
+/// How often the heartbeat rises.
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The times of an inspection, counted from its trigger.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// An image that arrives earlier may show the part before.
+    pub camera_delay: Duration,
+    /// An inspection that has no verdict by then is an error.
+    pub deadline: Duration,
+}
+
+/// What happens to a station.
+#[derive(Clone, Copy, Debug)]
+pub enum Input {
+    /// The PLC's signals were written or polled.
+    Signals(PlcSignals),
+    /// The PLC is back after an absence, in which its trigger may have risen at any time.
+    PlcReconnected,
+    /// The connection that carries results to the PLC broke.
+    PlcLost,
+    /// The verdict could not be sent to the PLC before its [`StationSignals::deadline`].
+    Undelivered,
+    /// A call or a timer asks for an inspection.
+    Trigger,
+    /// The camera delivered an image.
+    Image {
+        /// The inspection.
+        number: u64,
+        /// When the image arrived from the camera.
+        arrived: Instant,
+    },
+    /// The model delivered a prediction.
+    Prediction {
+        /// The inspection.
+        number: u64,
+        /// What the prediction says.
+        finding: Finding,
+    },
+    /// The camera or the model failed.
+    Failure {
+        /// The inspection.
+        number: u64,
+        /// The reason.
+        code: ErrorCode,
+    },
+    /// [`Machine::next_wake`] has come.
+    Wake,
+    /// The station shuts down.
+    Stop,
+}
+
+/// What the driver does next.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Output {
+    /// An inspection has started: get an image.
+    Acquire {
+        /// The inspection.
+        number: u64,
+        /// The PLC's part number, if a PLC triggered.
+        part: Option<u16>,
+        /// The earliest time at which the image may have arrived.
+        not_before: Instant,
+    },
+    /// Run the model on the image.
+    Infer {
+        /// The inspection.
+        number: u64,
+        /// When the prediction is of no more use.
+        deadline: Instant,
+    },
+    /// An inspection is over: cancel its work and report it. Every number gets exactly one.
+    Finished(Finished),
+}
+
+/// An inspection that is over.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Finished {
+    /// Counts the station's inspections from 1.
+    pub number: u64,
+    /// The PLC's part number, if a PLC triggered.
+    pub part: Option<u16>,
+    /// The result.
+    pub outcome: Outcome,
+    /// The prediction's score.
+    pub score: Option<f64>,
+    /// When the trigger came.
+    pub triggered: Instant,
+    /// From the trigger to the image.
+    pub image_wait: Option<Duration>,
+    /// From the trigger to the result.
+    pub total: Duration,
+}
+
+/// What a station is doing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// It waits for a trigger.
+    Idle,
+    /// It waits for an image.
+    Acquiring,
+    /// It waits for a prediction.
+    Inferring,
+    /// It takes no more triggers.
+    Stopped,
+}
+
+impl State {
+    /// The word in a station's status.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Idle => "idle",
+            Self::Acquiring => "acquiring",
+            Self::Inferring => "inferring",
+            Self::Stopped => "stopped",
+        }
+    }
+}
+
+/// Counts since the start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// Triggers that have, or will get, a result.
+    pub triggers: u64,
+    /// Results that were OK.
+    pub ok: u64,
+    /// Results that were NOK.
+    pub nok: u64,
+    /// Results that were errors.
+    pub errors: u64,
+    /// Triggers that came during an inspection.
+    pub missed: u64,
+}
+
+/// One station. The same inputs at the same times always give the same outputs.
+#[derive(Debug)]
+pub struct Machine {
+    timing: Timing,
+    plc: PlcSignals,
+    running: Option<Running>,
+    /// The result that the PLC can read.
+    result: Option<Finished>,
+    counts: Counts,
+    heartbeat: u16,
+    next_heartbeat: Instant,
+    stopped: bool,
+    outputs: Vec<Output>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Running {
+    number: u64,
+    part: Option<u16>,
+    triggered: Instant,
+    image_wait: Option<Duration>,
+}
+
+impl Machine {
+    /// An idle station that has not seen its PLC yet.
+    pub fn new(timing: Timing, now: Instant) -> Self {
+        Self {
+            timing,
+            plc: PlcSignals::default(),
+            running: None,
+            result: None,
+            counts: Counts::default(),
+            heartbeat: 0,
+            next_heartbeat: now + HEARTBEAT_INTERVAL,
+            stopped: false,
+            outputs: Vec::new(),
+        }
+    }
+
+    /// Applies an input, and returns what to do, in order.
+    pub fn handle(&mut self, input: Input, now: Instant) -> Vec<Output> {
+        // Time passes first: a verdict that is handled at the deadline is late, even if the wake has not come yet.
+        self.advance(now);
+        match input {
+            _ if self.stopped => {}
+            Input::Signals(signals) => self.read_signals(signals, now),
+            Input::PlcReconnected => self.plc.trigger = None,
+            Input::PlcLost => self.lose_plc(now),
+            Input::Undelivered => self.withdraw(ErrorCode::Deadline),
+            Input::Trigger if self.running.is_some() => self.counts.missed += 1,
+            Input::Trigger => self.start(None, now),
+            Input::Image { number, arrived } => self.take_image(number, arrived, now),
+            Input::Prediction { number, finding } => {
+                if self.is_running(number) && self.state() == State::Inferring {
+                    self.finish(finding.outcome(), finding.score, now);
+                }
+            }
+            Input::Failure { number, code } => {
+                if self.is_running(number) {
+                    self.fail(code, now);
+                }
+            }
+            Input::Wake => {}
+            Input::Stop => {
+                self.fail(ErrorCode::Stopped, now);
+                self.withdraw(ErrorCode::Stopped);
+                self.stopped = true;
+            }
+        }
+        std::mem::take(&mut self.outputs)
+    }
+
+    /// When [`Input::Wake`] is due.
+    pub fn next_wake(&self) -> Instant {
+        let deadline = self.running.map(|running| running.triggered + self.timing.deadline);
+        deadline.map_or(self.next_heartbeat, |deadline| deadline.min(self.next_heartbeat))
+    }
+
+    /// What the station is doing.
+    pub fn state(&self) -> State {
+        match self.running {
+            None if self.stopped => State::Stopped,
+            None => State::Idle,
+            Some(Running { image_wait: None, .. }) => State::Acquiring,
+            Some(Running { image_wait: Some(_), .. }) => State::Inferring,
+        }
+    }
+
+    /// What the PLC is to see.
+    pub fn signals(&self) -> StationSignals {
+        let plc_is_idle = self.plc.trigger == Some(false) && !self.plc.acknowledge;
+        StationSignals {
+            ready: self.state() == State::Idle && self.result.is_none() && plc_is_idle,
+            busy: self.running.is_some(),
+            result: self.result.map(|result| result.outcome),
+            part: self.result.and_then(|result| result.part).unwrap_or(0),
+            score: self.result.and_then(|result| result.score),
+            deadline: self.result.map(|result| result.triggered + self.timing.deadline),
+            heartbeat: self.heartbeat,
+            counts: self.counts,
+        }
+    }
+
+    fn advance(&mut self, now: Instant) {
+        if self.next_heartbeat <= now {
+            self.heartbeat = self.heartbeat.wrapping_add(1);
+            self.next_heartbeat = now + HEARTBEAT_INTERVAL;
+        }
+        if let Some(running) = self.running
+            && running.triggered + self.timing.deadline <= now
+        {
+            self.fail(
+                if running.image_wait.is_some() { ErrorCode::Deadline } else { ErrorCode::NoImage },
+                now,
+            );
+        }
+    }
+
+    fn read_signals(&mut self, signals: PlcSignals, now: Instant) {
+        let before = std::mem::replace(&mut self.plc, signals);
+        if signals.acknowledge && !before.acknowledge {
+            self.result = None;
+        }
+        // A trigger that was never seen low may have risen long ago, for a part that is gone.
+        if (before.trigger, signals.trigger) != (Some(false), Some(true)) {
+            return;
+        }
+        if self.running.is_none() {
+            return self.start(Some(signals.part), now);
+        }
+        // The PLC now waits for two results and has one register: either verdict could be taken for the other part's.
+        self.counts.missed += 1;
+        self.fail(ErrorCode::MissedTrigger, now);
+        self.begin(Some(signals.part), now);
+        self.fail(ErrorCode::MissedTrigger, now);
+    }
+
+    fn lose_plc(&mut self, now: Instant) {
+        self.plc.trigger = None;
+        self.fail(ErrorCode::PlcLost, now);
+        self.withdraw(ErrorCode::PlcLost);
+    }
+
+    /// Replaces a verdict that the PLC may not have got: it would arrive late.
+    fn withdraw(&mut self, code: ErrorCode) {
+        if let Some(result) = &mut self.result
+            && result.outcome.error().is_none()
+        {
+            (result.outcome, result.score) = (Outcome::Error(code), None);
+        }
+    }
+
+    fn start(&mut self, part: Option<u16>, now: Instant) {
+        let number = self.begin(part, now);
+        self.outputs.push(Output::Acquire { number, part, not_before: now + self.timing.camera_delay });
+    }
+
+    fn begin(&mut self, part: Option<u16>, now: Instant) -> u64 {
+        self.counts.triggers += 1;
+        let number = self.counts.triggers;
+        self.result = None;
+        self.running = Some(Running { number, part, triggered: now, image_wait: None });
+        number
+    }
+
+    fn take_image(&mut self, number: u64, arrived: Instant, now: Instant) {
+        let Some(running) = &mut self.running else { return };
+        if running.number != number || running.image_wait.is_some() {
+            return;
+        }
+        if arrived < running.triggered + self.timing.camera_delay {
+            return self.fail(ErrorCode::OldImage, now);
+        }
+        running.image_wait = Some(now.saturating_duration_since(running.triggered));
+        self.outputs.push(Output::Infer { number, deadline: running.triggered + self.timing.deadline });
+    }
+
+    fn is_running(&self, number: u64) -> bool {
+        self.running.is_some_and(|running| running.number == number)
+    }
+
+    fn fail(&mut self, code: ErrorCode, now: Instant) {
+        self.finish(Outcome::Error(code), None, now);
+    }
+
+    fn finish(&mut self, outcome: Outcome, score: Option<f64>, now: Instant) {
+        let Some(Running { number, part, triggered, image_wait }) = self.running.take() else { return };
+        match outcome {
+            Outcome::Ok => self.counts.ok += 1,
+            Outcome::Nok => self.counts.nok += 1,
+            Outcome::Error(_) => self.counts.errors += 1,
+        }
+        let total = now.saturating_duration_since(triggered);
+        let finished = Finished { number, part, outcome, score, triggered, image_wait, total };
+        self.result = Some(finished);
+        self.outputs.push(Output::Finished(finished));
+    }
+}

@@ -1,0 +1,163 @@
+//! How an inspection ends, and which predictions pass a part.
+
+/// The result of an inspection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The model passed the part.
+    Ok,
+    /// The model failed the part.
+    Nok,
+    /// Nothing is known about the part.
+    Error(ErrorCode),
+}
+
+impl Outcome {
+    /// The value that a PLC reads. 0 is kept for "no result", so that cleared memory passes no part.
+    pub fn number(self) -> u16 {
+        match self {
+            Self::Ok => 1,
+            Self::Nok => 2,
+            Self::Error(_) => 3,
+        }
+    }
+
+    /// The word in JSON and logs.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "OK",
+            Self::Nok => "NOK",
+            Self::Error(_) => "error",
+        }
+    }
+
+    /// The error's code, if this is an error.
+    pub fn error(self) -> Option<ErrorCode> {
+        match self {
+            Self::Ok | Self::Nok => None,
+            Self::Error(code) => Some(code),
+        }
+    }
+}
+
+/// Why an inspection has no verdict. PLC programs depend on the numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u16)]
+pub enum ErrorCode {
+    /// The camera cannot be reached.
+    CameraDown = 1,
+    /// The camera stalled, or sent no image before the deadline.
+    NoImage = 2,
+    /// The camera repeats one image.
+    FrozenImage = 3,
+    /// The image arrived before the trigger and the camera delay.
+    OldImage = 4,
+    /// No node serves the model.
+    ModelUnavailable = 5,
+    /// The cluster has no room.
+    Overloaded = 6,
+    /// The model rejected the image, or failed.
+    InferenceFailed = 7,
+    /// The prediction did not arrive before the deadline.
+    Deadline = 8,
+    /// The prediction has no verdict, or an unknown one.
+    NoVerdict = 9,
+    /// The prediction passes the part, but is incomplete.
+    Truncated = 10,
+    /// The prediction passes the part, but is marked as unsure.
+    Unsure = 11,
+    /// The PLC triggered during an inspection.
+    MissedTrigger = 12,
+    /// The connection to the PLC broke during the handshake.
+    PlcLost = 13,
+    /// The station stopped during the inspection.
+    Stopped = 14,
+}
+
+impl ErrorCode {
+    /// Every code, in the order of the numbers.
+    pub const ALL: [Self; 14] = [
+        Self::CameraDown,
+        Self::NoImage,
+        Self::FrozenImage,
+        Self::OldImage,
+        Self::ModelUnavailable,
+        Self::Overloaded,
+        Self::InferenceFailed,
+        Self::Deadline,
+        Self::NoVerdict,
+        Self::Truncated,
+        Self::Unsure,
+        Self::MissedTrigger,
+        Self::PlcLost,
+        Self::Stopped,
+    ];
+
+    /// The value that a PLC reads.
+    pub fn number(self) -> u16 {
+        self as u16
+    }
+
+    /// The name in JSON and metrics.
+    pub fn name(self) -> &'static str {
+        self.texts().0
+    }
+
+    /// What happened, for a person.
+    pub fn description(self) -> &'static str {
+        self.texts().1
+    }
+
+    fn texts(self) -> (&'static str, &'static str) {
+        match self {
+            Self::CameraDown => ("camera_down", "the camera is down"),
+            Self::NoImage => ("no_image", "the camera sent no image in time"),
+            Self::FrozenImage => ("frozen_image", "the camera repeats one image"),
+            Self::OldImage => ("old_image", "the image is older than the trigger"),
+            Self::ModelUnavailable => ("model_unavailable", "no node serves the model"),
+            Self::Overloaded => ("overloaded", "the cluster is overloaded"),
+            Self::InferenceFailed => ("inference_failed", "the inference failed"),
+            Self::Deadline => ("deadline", "the verdict missed the `deadline`"),
+            Self::NoVerdict => ("no_verdict", "the prediction has no verdict that equals `pass` or `fail`"),
+            Self::Truncated => ("truncated", "the prediction is truncated, so it cannot pass the part"),
+            Self::Unsure => ("unsure", "the prediction is unsure, so it cannot pass the part"),
+            Self::MissedTrigger => ("missed_trigger", "the PLC triggered while an inspection was running"),
+            Self::PlcLost => ("plc_lost", "the connection to the PLC broke during the handshake"),
+            Self::Stopped => ("stopped", "the station stopped during the inspection"),
+        }
+    }
+}
+
+/// A model's verdict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// A good part.
+    Pass,
+    /// A bad part.
+    Fail,
+}
+
+/// What a station needs of a prediction.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Finding {
+    /// `None` if the prediction has no verdict, or an unknown word.
+    pub verdict: Option<Verdict>,
+    /// A limit left out a box or a crop.
+    pub truncated: bool,
+    /// A route found the prediction unsure, and got no better one.
+    pub unsure: bool,
+    /// The best score.
+    pub score: Option<f64>,
+}
+
+impl Finding {
+    pub(crate) fn outcome(&self) -> Outcome {
+        match self.verdict {
+            None => Outcome::Error(ErrorCode::NoVerdict),
+            // A defect that was found counts, whatever else was left out.
+            Some(Verdict::Fail) => Outcome::Nok,
+            Some(Verdict::Pass) if self.truncated => Outcome::Error(ErrorCode::Truncated),
+            Some(Verdict::Pass) if self.unsure => Outcome::Error(ErrorCode::Unsure),
+            Some(Verdict::Pass) => Outcome::Ok,
+        }
+    }
+}

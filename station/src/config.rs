@@ -1,0 +1,142 @@
+//! The settings of a station: one `[[stations]]` table.
+
+#[cfg(test)]
+mod tests;
+mod trigger;
+
+use std::time::Duration;
+
+use lineside_station_camera::CameraConfig;
+
+pub use trigger::{ModbusClientConfig, ModbusServerConfig, TriggerConfig};
+
+/// Most stations in a member's settings. Each one that runs has a camera thread.
+pub const STATIONS_MAX: usize = 32;
+
+const NAME_BYTES_MAX: usize = 64;
+const MILLISECOND: Duration = Duration::from_millis(1);
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// One station. `lineside-member-config` reads its keys, and [`Self::validate`] checks the values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StationConfig {
+    /// Its name in routes, metrics and logs.
+    pub name: String,
+    /// The one member that runs it.
+    pub member: String,
+    /// The model, pipeline or route.
+    pub model: String,
+    /// Longest time from the trigger to the verdict.
+    pub deadline: Duration,
+    /// How long after the trigger an image may arrive and still show the scene before it.
+    pub camera_delay: Duration,
+    /// The model's verdict for a good part.
+    pub pass: String,
+    /// The model's verdict for a bad part.
+    pub fail: String,
+    /// The other keys that begin with `camera`.
+    pub camera: CameraConfig,
+    /// What starts an inspection.
+    pub trigger: TriggerConfig,
+}
+
+/// What is wrong with a station's settings.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{key}` {problem}")]
+pub struct InvalidStation {
+    /// The key, such as `trigger.allow`.
+    pub key: &'static str,
+    /// The rest of the sentence. It quotes no secret.
+    pub problem: String,
+}
+
+impl Default for StationConfig {
+    fn default() -> Self {
+        Self {
+            name: String::new(),
+            member: String::new(),
+            model: String::new(),
+            deadline: Duration::from_secs(1),
+            camera_delay: Duration::ZERO,
+            pass: "OK".to_owned(),
+            fail: "NOK".to_owned(),
+            camera: CameraConfig::default(),
+            trigger: TriggerConfig::Call {},
+        }
+    }
+}
+
+impl StationConfig {
+    /// Checks every value, the camera's too.
+    ///
+    /// # Errors
+    ///
+    /// The first key that is missing or wrong.
+    pub fn validate(&self) -> Result<(), InvalidStation> {
+        let problem = format!(
+            "must be 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.', and begin with a letter or digit"
+        );
+        check(is_name(&self.name, NAME_BYTES_MAX), "name", problem)?;
+        check(!self.member.is_empty(), "member", "must name the one member that runs the station")?;
+        check(!self.model.is_empty(), "model", "must name a model, a pipeline or a route")?;
+        check_time("deadline", self.deadline, MILLISECOND, MINUTE)?;
+        let problem = "must be shorter than `deadline`, which includes it";
+        check(self.camera_delay < self.deadline, "camera_delay", problem)?;
+        for (key, word) in [("pass", &self.pass), ("fail", &self.fail)] {
+            let is_word = (1..=32).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_graphic());
+            check(is_word, key, "must be the model's verdict: 1 to 32 ASCII characters, without spaces")?;
+        }
+        check(self.pass != self.fail, "fail", "must differ from `pass`")?;
+        if let Some((why, remedy)) = self.camera.problem() {
+            return Err(InvalidStation {
+                key: "camera",
+                problem: format!("cannot be used: {why}; {remedy}"),
+            });
+        }
+        self.trigger.validate()
+    }
+
+    /// Why this station and `other` cannot both exist.
+    pub fn conflict(&self, other: &Self) -> Option<InvalidStation> {
+        use TriggerConfig::{ModbusClient, ModbusServer};
+        let name = &other.name;
+        let (key, problem) = match (&self.trigger, &other.trigger) {
+            _ if self.name == *name => ("name", "is that of another station; rename one".to_owned()),
+            (ModbusServer(ours), ModbusServer(theirs))
+                if self.member == other.member && ours.shares_port(theirs) =>
+            {
+                ("trigger.listen", format!("is also that of station {name}; choose another port"))
+            }
+            (ModbusClient(ours), ModbusClient(theirs)) if ours.shares_registers(theirs) => (
+                "trigger.base",
+                format!("overlaps the registers of station {name} in the same PLC; move one map"),
+            ),
+            _ => return None,
+        };
+        Some(InvalidStation { key, problem })
+    }
+
+    /// Whether the camera is a program. Only a machine's own settings file may name one.
+    pub fn has_command(&self) -> bool {
+        !self.camera.command.is_empty()
+    }
+}
+
+fn is_name(text: &str, bytes_max: usize) -> bool {
+    text.len() <= bytes_max
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
+fn check(is_valid: bool, key: &'static str, problem: impl Into<String>) -> Result<(), InvalidStation> {
+    if is_valid { Ok(()) } else { Err(InvalidStation { key, problem: problem.into() }) }
+}
+
+fn check_time(
+    key: &'static str,
+    value: Duration,
+    min: Duration,
+    max: Duration,
+) -> Result<(), InvalidStation> {
+    check((min..=max).contains(&value), key, format!("must be from {min:?} to {max:?}"))
+}

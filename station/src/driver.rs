@@ -1,0 +1,253 @@
+//! The loop that feeds the state machine and carries out its outputs.
+
+use std::{
+    future::pending,
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::{Instant, sleep_until},
+};
+
+use lineside_station_camera::{Camera, CameraError, Frame};
+use lineside_station_machine::{ErrorCode, Finished, Input, Machine, Output, State, StationSignals, Timing};
+
+use crate::{
+    BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, Observer, Prediction,
+    StationConfig, TriggerError, prediction, status::Progress,
+};
+
+type Caller = oneshot::Sender<Result<Arc<Inspection>, TriggerError>>;
+
+/// What other tasks ask of the driver.
+pub(crate) enum Request {
+    /// A Modbus task has news of the PLC, and waits until the signals show their effect.
+    Plc { input: Input, applied: oneshot::Sender<()> },
+    /// A caller waits for an inspection.
+    Call { part: Option<String>, caller: Caller },
+    /// The timer's interval has passed.
+    Tick,
+    /// The station shuts down.
+    Stop,
+}
+
+/// The end of an inspection's step, with the inspection's number.
+enum Step {
+    Image(u64, Result<Frame, CameraError>),
+    Prediction(u64, Result<Prediction, InspectError>),
+}
+
+/// What belongs to the running inspection. Dropping it cancels the step.
+#[derive(Default)]
+struct Current {
+    step: Option<BoxFuture<Step>>,
+    part: Option<String>,
+    caller: Option<Caller>,
+    image: Option<Image>,
+    model_version: Option<String>,
+    prediction: Option<serde_json::Value>,
+    /// What the camera or the model said about its failure.
+    failure: Option<(ErrorCode, String)>,
+}
+
+pub(crate) struct Driver {
+    config: Arc<StationConfig>,
+    machine: Machine,
+    camera: Camera,
+    inspector: Arc<dyn Inspector>,
+    observer: Arc<dyn Observer>,
+    current: Current,
+    signals: watch::Sender<StationSignals>,
+    progress: watch::Sender<Progress>,
+}
+
+impl Driver {
+    pub(crate) fn new(
+        config: Arc<StationConfig>,
+        camera: Camera,
+        inspector: Arc<dyn Inspector>,
+        observer: Arc<dyn Observer>,
+    ) -> Self {
+        let timing = Timing { camera_delay: config.camera_delay, deadline: config.deadline };
+        let machine = Machine::new(timing, Instant::now().into_std());
+        let signals = machine.signals();
+        let progress =
+            Progress { state: machine.state(), counts: signals.counts, last: None, last_missed: None };
+        let (signals, progress) = (watch::Sender::new(signals), watch::Sender::new(progress));
+        Self { config, machine, camera, inspector, observer, current: Current::default(), signals, progress }
+    }
+
+    pub(crate) fn signals(&self) -> watch::Receiver<StationSignals> {
+        self.signals.subscribe()
+    }
+
+    pub(crate) fn progress(&self) -> watch::Receiver<Progress> {
+        self.progress.subscribe()
+    }
+
+    pub(crate) async fn run(mut self, mut requests: mpsc::Receiver<Request>) {
+        while self.machine.state() != State::Stopped {
+            tokio::select! {
+                request = requests.recv() => self.take_request(request.unwrap_or(Request::Stop)),
+                step = finish_step(&mut self.current.step) => self.take_step(step),
+                () = sleep_until(self.machine.next_wake().into()) => self.apply(Input::Wake),
+            }
+        }
+    }
+
+    fn take_request(&mut self, request: Request) {
+        match request {
+            Request::Plc { input, applied } => {
+                self.apply(input);
+                _ = applied.send(());
+            }
+            Request::Call { part, caller } => {
+                let triggers = self.machine.signals().counts.triggers;
+                self.apply(Input::Trigger);
+                if self.machine.signals().counts.triggers == triggers {
+                    _ = caller.send(Err(TriggerError::Busy));
+                } else {
+                    (self.current.part, self.current.caller) = (part, Some(caller));
+                }
+            }
+            Request::Tick => self.apply(Input::Trigger),
+            Request::Stop => self.apply(Input::Stop),
+        }
+    }
+
+    fn take_step(&mut self, step: Step) {
+        let (number, input) = match step {
+            Step::Image(number, frame) => (number, self.take_image(number, frame)),
+            Step::Prediction(number, prediction) => (number, self.take_prediction(number, prediction)),
+        };
+        let input = input.unwrap_or_else(|(code, message)| {
+            self.current.failure = Some((code, message));
+            Input::Failure { number, code }
+        });
+        self.apply(input);
+    }
+
+    fn take_image(
+        &mut self,
+        number: u64,
+        frame: Result<Frame, CameraError>,
+    ) -> Result<Input, (ErrorCode, String)> {
+        let Frame { bytes, media_type, arrived } = frame.map_err(|error| {
+            let code = match error {
+                CameraError::Starting | CameraError::Down(_) => ErrorCode::CameraDown,
+                CameraError::Stalled => ErrorCode::NoImage,
+                CameraError::Frozen => ErrorCode::FrozenImage,
+            };
+            (code, error.to_string())
+        })?;
+        self.current.image = Some(Image { bytes, media_type: media_type.to_owned() });
+        Ok(Input::Image { number, arrived })
+    }
+
+    fn take_prediction(
+        &mut self,
+        number: u64,
+        prediction: Result<Prediction, InspectError>,
+    ) -> Result<Input, (ErrorCode, String)> {
+        let Prediction { model_version, json } =
+            prediction.map_err(|error| (error.code(), error.to_string()))?;
+        self.current.model_version = model_version;
+        let json = serde_json::from_slice(&json)
+            .map_err(|error| (ErrorCode::InferenceFailed, format!("the prediction is not JSON: {error}")))?;
+        let finding = prediction::finding(&json, &self.config.pass, &self.config.fail);
+        self.current.prediction = Some(json);
+        Ok(Input::Prediction { number, finding })
+    }
+
+    fn apply(&mut self, input: Input) {
+        let now = Instant::now();
+        let outputs = self.machine.handle(input, now.into_std());
+        // The PLC comes first: nothing below may delay its result.
+        let signals = self.machine.signals();
+        self.signals.send_if_modified(|published| std::mem::replace(published, signals) != signals);
+        let mut finished = Vec::new();
+        for output in outputs {
+            match output {
+                Output::Acquire { number, part, not_before } => {
+                    let camera = self.camera.clone();
+                    self.current.part = part.map(|part| part.to_string());
+                    self.current.step =
+                        Some(Box::pin(
+                            async move { Step::Image(number, camera.frame_after(not_before).await) },
+                        ));
+                }
+                Output::Infer { number, deadline } => self.infer(number, deadline.into()),
+                Output::Finished(inspection) => finished.push(self.conclude(&inspection)),
+            }
+        }
+        self.progress.send_modify(|progress| {
+            if progress.counts.missed != signals.counts.missed {
+                progress.last_missed = Some(now);
+            }
+            (progress.state, progress.counts) = (self.machine.state(), signals.counts);
+            if let Some((inspection, _)) = finished.last() {
+                progress.last = Some(inspection.summary());
+            }
+        });
+        for (inspection, caller) in finished {
+            if let Some(caller) = caller {
+                _ = caller.send(Ok(Arc::clone(&inspection)));
+            }
+            self.observer.observe(&inspection);
+        }
+    }
+
+    fn infer(&mut self, number: u64, deadline: Instant) {
+        let image = self.current.image.clone().expect("the machine infers only after an image");
+        let prediction = self.inspector.inspect(InspectRequest {
+            station: self.config.name.clone(),
+            part: self.current.part.clone(),
+            model: self.config.model.clone(),
+            image: image.bytes,
+            media_type: image.media_type,
+            deadline,
+        });
+        self.current.step = Some(Box::pin(async move { Step::Prediction(number, prediction.await) }));
+    }
+
+    fn conclude(&mut self, finished: &Finished) -> (Arc<Inspection>, Option<Caller>) {
+        let current = std::mem::take(&mut self.current);
+        let &Finished { number, outcome, score, image_wait, total, .. } = finished;
+        let error = outcome.error().map(|code| {
+            // The deadline may have passed before the failure was seen.
+            let message = current.failure.filter(|(seen, _)| *seen == code).map(|(_, message)| message);
+            Failure::new(code, message)
+        });
+        let is_late = outcome.error() == Some(ErrorCode::Deadline);
+        let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let inspection = Inspection {
+            station: self.config.name.clone(),
+            number,
+            part: finished.part.map(|part| part.to_string()).or(current.part),
+            time_ms: u64::try_from(since_epoch.saturating_sub(total).as_millis()).unwrap_or(u64::MAX),
+            result: outcome,
+            error,
+            score,
+            model: self.config.model.clone(),
+            model_version: current.model_version,
+            // A late prediction holds a verdict, too.
+            prediction: current.prediction.filter(|_| !is_late),
+            image_wait,
+            inference: image_wait.map(|image_wait| total.saturating_sub(image_wait)),
+            total,
+            image: current.image,
+        };
+        tracing::debug!(number, part = inspection.part, ?outcome, ?total, "inspected");
+        (Arc::new(inspection), current.caller)
+    }
+}
+
+/// Waits for the step, if there is one, and removes it. Cancel safe.
+async fn finish_step(step: &mut Option<BoxFuture<Step>>) -> Step {
+    let Some(future) = step else { return pending().await };
+    let finished = future.await;
+    *step = None;
+    finished
+}

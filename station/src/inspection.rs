@@ -1,0 +1,174 @@
+//! What a station asks of its member, and what it reports.
+
+use std::{pin::Pin, time::Duration};
+
+use bytes::Bytes;
+use serde::{Serialize, Serializer};
+use tokio::time::Instant;
+
+use lineside_station_machine::{ErrorCode, Outcome};
+
+/// A future that a trait object returns.
+pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send + 'static>>;
+
+/// Runs a model, anywhere in the cluster.
+pub trait Inspector: Send + Sync + 'static {
+    /// Predicts for one image. The future must not block, and is dropped when the inspection ends without it.
+    fn inspect(&self, request: InspectRequest) -> BoxFuture<Result<Prediction, InspectError>>;
+}
+
+/// Learns of every finished inspection, errors included.
+pub trait Observer: Send + Sync + 'static {
+    /// Called on the station's task after the result is published, so it must not block.
+    fn observe(&self, inspection: &Inspection);
+}
+
+/// An image for a model.
+#[derive(Clone, Debug)]
+pub struct InspectRequest {
+    /// The station's name.
+    pub station: String,
+    /// The part number, if the trigger had one.
+    pub part: Option<String>,
+    /// The model, pipeline or route.
+    pub model: String,
+    /// The image file.
+    pub image: Bytes,
+    /// Such as `image/jpeg`.
+    pub media_type: String,
+    /// When the prediction is of no more use.
+    pub deadline: Instant,
+}
+
+/// A model's response.
+#[derive(Clone, Debug)]
+pub struct Prediction {
+    /// The version that ran.
+    pub model_version: Option<String>,
+    /// The JSON object that `/predict` returns.
+    pub json: Bytes,
+}
+
+/// Why there is no prediction. Each variant holds a message for the operator.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum InspectError {
+    /// No node serves the model.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The cluster has no room.
+    #[error("{0}")]
+    Overloaded(String),
+    /// Time ran out.
+    #[error("{0}")]
+    Deadline(String),
+    /// Anything else.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl InspectError {
+    pub(crate) fn code(&self) -> ErrorCode {
+        match self {
+            Self::Unavailable(_) => ErrorCode::ModelUnavailable,
+            Self::Overloaded(_) => ErrorCode::Overloaded,
+            Self::Deadline(_) => ErrorCode::Deadline,
+            Self::Failed(_) => ErrorCode::InferenceFailed,
+        }
+    }
+}
+
+/// A finished inspection.
+#[derive(Clone, Debug, Serialize)]
+pub struct Inspection {
+    /// The station's name.
+    pub station: String,
+    /// Counts the inspections since the station's start, from 1.
+    pub number: u64,
+    /// The part number, if the trigger had one.
+    pub part: Option<String>,
+    /// The time of the trigger, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// OK, NOK or an error.
+    #[serde(serialize_with = "outcome_name")]
+    pub result: Outcome,
+    /// Set if the result is an error.
+    pub error: Option<Failure>,
+    /// The prediction's best score.
+    pub score: Option<f64>,
+    /// The model, pipeline or route.
+    pub model: String,
+    /// The version that ran.
+    pub model_version: Option<String>,
+    /// The model's response, if it came in time.
+    pub prediction: Option<serde_json::Value>,
+    /// From the trigger to the image.
+    #[serde(rename = "image_wait_ms", serialize_with = "optional_millis")]
+    pub image_wait: Option<Duration>,
+    /// From the image to the result.
+    #[serde(rename = "inference_ms", serialize_with = "optional_millis")]
+    pub inference: Option<Duration>,
+    /// From the trigger to the result.
+    #[serde(rename = "total_ms", serialize_with = "millis")]
+    pub total: Duration,
+    /// The image that the model got.
+    #[serde(skip)]
+    pub image: Option<Image>,
+}
+
+impl Inspection {
+    /// A copy without the prediction and the image, which may be large.
+    pub(crate) fn summary(&self) -> Self {
+        Self {
+            station: self.station.clone(),
+            part: self.part.clone(),
+            error: self.error.clone(),
+            model: self.model.clone(),
+            model_version: self.model_version.clone(),
+            prediction: None,
+            image: None,
+            ..*self
+        }
+    }
+}
+
+/// An image file, as the camera sent it.
+#[derive(Clone, Debug)]
+pub struct Image {
+    /// The file.
+    pub bytes: Bytes,
+    /// Such as `image/jpeg`.
+    pub media_type: String,
+}
+
+/// Why an inspection has no verdict.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Failure {
+    /// The number that a PLC reads.
+    pub code: u16,
+    /// The code's name.
+    pub name: &'static str,
+    /// What happened, for a person.
+    pub message: String,
+}
+
+impl Failure {
+    pub(crate) fn new(code: ErrorCode, message: Option<String>) -> Self {
+        let message = message.unwrap_or_else(|| code.description().to_owned());
+        Self { code: code.number(), name: code.name(), message }
+    }
+}
+
+fn outcome_name<S: Serializer>(outcome: &Outcome, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(outcome.name())
+}
+
+fn millis<S: Serializer>(duration: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_f64(duration.as_micros() as f64 / 1000.0)
+}
+
+fn optional_millis<S: Serializer>(duration: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+    match duration {
+        Some(duration) => millis(duration, serializer),
+        None => serializer.serialize_none(),
+    }
+}

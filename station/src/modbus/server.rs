@@ -1,0 +1,192 @@
+//! The station as a Modbus TCP server: the PLC connects, writes its registers and reads the station's.
+
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    ops::Range,
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    sync::{Mutex, watch},
+    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep, timeout},
+};
+use tracing::Instrument;
+
+use lineside_station_machine::{Input, PlcSignals};
+
+use super::{
+    Link,
+    frame::{BODY_BYTES_MAX, Exception, HEADER_BYTES, Header, Operation},
+    registers::{self, PLC_REGISTERS, PlcRegisters, REGISTERS, STATION_OFFSET},
+};
+use crate::config::ModbusServerConfig;
+
+/// Open connections. One more closes the one that was silent longest, which a pulled cable may have left behind.
+const CONNECTIONS_MAX: usize = 8;
+
+/// The pause after a failure to listen or to accept.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Serves until it is dropped.
+pub(crate) async fn serve_plc(config: ModbusServerConfig, link: Link) {
+    let listener = listen(config.listen, &link).await;
+    let server = Arc::new(Server { config, link, memory: Mutex::default() });
+    let mut tasks = JoinSet::new();
+    let mut connections: Vec<Connection> = Vec::new();
+    loop {
+        tokio::select! {
+            Some(_) = tasks.join_next() => connections.retain(|connection| !connection.task.is_finished()),
+            accepted = listener.accept() => match accepted {
+                Ok((stream, peer)) => server.admit(stream, peer.ip().to_canonical(), &mut connections, &mut tasks),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a Modbus connection");
+                    sleep(RETRY_INTERVAL).await;
+                }
+            },
+        }
+        server.link.status.send_modify(|status| status.connected = !connections.is_empty());
+    }
+}
+
+async fn listen(address: SocketAddr, link: &Link) -> TcpListener {
+    loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => {
+                let address = listener.local_addr().unwrap_or(address).to_string();
+                tracing::info!(%address, "listening for the PLC");
+                link.status.send_modify(|status| (status.address, status.error) = (address, None));
+                return listener;
+            }
+            Err(error) => link.report(format!("cannot listen on {address}: {error}; check `trigger.listen`")),
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+struct Server {
+    config: ModbusServerConfig,
+    link: Link,
+    /// Held for a whole request, so that the state machine sees writes in their order.
+    memory: Mutex<Memory>,
+}
+
+struct Connection {
+    task: AbortHandle,
+    last_request: watch::Receiver<Instant>,
+}
+
+#[derive(Default)]
+struct Memory {
+    registers: PlcRegisters,
+    /// The host that wrote the trigger last, and the time of its last request. `None` while the trigger is unknown.
+    plc: Option<(IpAddr, Instant)>,
+}
+
+impl Server {
+    fn admit(
+        self: &Arc<Self>,
+        stream: TcpStream,
+        peer: IpAddr,
+        open: &mut Vec<Connection>,
+        tasks: &mut JoinSet<()>,
+    ) {
+        if !self.config.allow.iter().any(|allowed| allowed.to_canonical() == peer) {
+            tracing::debug!(%peer, "rejected a Modbus connection");
+            return self.link.status.send_modify(|status| {
+                status.rejected += 1;
+                status.last_rejected = Some(peer);
+            });
+        }
+        if open.len() >= CONNECTIONS_MAX
+            && let Some(silent) = (0..open.len()).min_by_key(|&at| *open[at].last_request.borrow())
+        {
+            open.swap_remove(silent).task.abort();
+        }
+        let (activity, last_request) = watch::channel(Instant::now());
+        let server = Arc::clone(self);
+        let serve = async move {
+            if let Err(error) = server.serve(stream, peer, &activity).await {
+                tracing::debug!(%peer, %error, "closed a Modbus connection");
+            }
+        };
+        open.push(Connection { task: tasks.spawn(serve.in_current_span()), last_request });
+    }
+
+    async fn serve(
+        &self,
+        mut stream: TcpStream,
+        peer: IpAddr,
+        activity: &watch::Sender<Instant>,
+    ) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        self.notice_reconnection(peer).await;
+        let (mut header, mut body) = ([0; HEADER_BYTES], [0; BODY_BYTES_MAX]);
+        loop {
+            // A PLC may be silent between parts, but not within a request.
+            let received = stream.read(&mut header).await?;
+            if received == 0 {
+                return Ok(());
+            }
+            let exchange = async {
+                stream.read_exact(&mut header[received..]).await?;
+                let header =
+                    Header::parse(header).ok_or_else(|| io::Error::other("not a Modbus TCP request"))?;
+                let body = &mut body[..header.body_bytes];
+                stream.read_exact(body).await?;
+                activity.send_replace(Instant::now());
+                let result = self.execute(body, peer).await;
+                stream.write_all(&header.respond(body, result)).await
+            };
+            timeout(self.config.timeout, exchange).await??;
+        }
+    }
+
+    /// Forgets the trigger if its PLC was away. A new connection alone is no absence: some PLCs open one per request.
+    async fn notice_reconnection(&self, peer: IpAddr) {
+        let mut memory = self.memory.lock().await;
+        if memory.plc.is_some_and(|(plc, seen)| plc == peer && seen.elapsed() > self.config.timeout) {
+            memory.plc = None;
+            self.link.apply(Input::PlcReconnected).await;
+        }
+    }
+
+    /// Returns the values that the request reads.
+    async fn execute(&self, body: &[u8], peer: IpAddr) -> Result<Vec<u16>, Exception> {
+        let Operation { write, read } = Operation::parse(body)?;
+        let read = read.map(|read| self.offsets(read, REGISTERS)).transpose()?;
+        let mut memory = self.memory.lock().await;
+        if let Some((plc, seen)) = &mut memory.plc
+            && *plc == peer
+        {
+            *seen = Instant::now();
+        }
+        if let Some((address, values)) = write {
+            let offsets = self.offsets(address..address + values.len(), PLC_REGISTERS)?;
+            if offsets.start == 0 {
+                memory.plc = Some((peer, Instant::now()));
+            }
+            memory.registers[offsets].copy_from_slice(&values);
+            let signals = registers::decode(memory.registers);
+            // The register's initial 0 is not the PLC's word, so a first 1 after it is no edge.
+            let signals = PlcSignals { trigger: memory.plc.and(signals.trigger), ..signals };
+            // The response waits for this, so no read after a trigger sees the result of the part before.
+            self.link.apply(Input::Signals(signals)).await.ok_or(Exception::ServerDeviceFailure)?;
+        }
+        let mut map = [0; REGISTERS as usize];
+        map[..PLC_REGISTERS.into()].copy_from_slice(&memory.registers);
+        map[STATION_OFFSET.into()..].copy_from_slice(&registers::encode(&self.link.signals.borrow()));
+        Ok(read.map(|read| map[read].to_vec()).unwrap_or_default())
+    }
+
+    /// The offsets of `addresses`, if all are among the first `count` registers of the map.
+    fn offsets(&self, addresses: Range<usize>, count: u16) -> Result<Range<usize>, Exception> {
+        let base = usize::from(self.config.base);
+        let is_mapped = base <= addresses.start && addresses.end <= base + usize::from(count);
+        is_mapped.then(|| addresses.start - base..addresses.end - base).ok_or(Exception::IllegalDataAddress)
+    }
+}

@@ -1,0 +1,184 @@
+//! Starts and stops a station's tasks, and lets others trigger it and read its status.
+
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::JoinSet,
+    time::{Instant, MissedTickBehavior, interval_at, timeout},
+};
+use tracing::Instrument;
+
+use lineside_station_camera::{Camera, CameraError, Health};
+use lineside_station_machine::State;
+
+use crate::{
+    Inspection, Inspector, Observer, PlcStatus, StationConfig, Status, TriggerConfig,
+    driver::{Driver, Request},
+    modbus::{self, Link},
+    status::Progress,
+};
+
+/// The longest part number of a call, in bytes.
+pub const PART_BYTES_MAX: usize = 128;
+
+/// Requests that wait for the driver, which never waits for I/O between two of them.
+const REQUESTS_MAX: usize = 16;
+
+/// How long a stop waits for the PLC to take the last signals.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A running station. Dropping it aborts its tasks, without a word to the PLC.
+pub struct Station {
+    handle: StationHandle,
+    camera: Arc<Camera>,
+    tasks: JoinSet<()>,
+}
+
+/// Triggers a station and reads its status. It does not keep the station or its camera running.
+#[derive(Clone)]
+pub struct StationHandle {
+    config: Arc<StationConfig>,
+    camera: Weak<Camera>,
+    requests: mpsc::Sender<Request>,
+    progress: watch::Receiver<Progress>,
+    plc: Option<watch::Receiver<PlcStatus>>,
+}
+
+/// Why a call got no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TriggerError {
+    /// Another inspection runs. The trigger is counted as missed.
+    #[error("the station is inspecting another part; wait for its result")]
+    Busy,
+    /// The PLC would take the call's result for its own part's. Nothing was started.
+    #[error("only its PLC triggers this station")]
+    PlcOnly,
+    /// Nothing was started.
+    #[error("a part number has 1 to {PART_BYTES_MAX} bytes, and no control characters")]
+    InvalidPart,
+    /// The station no longer runs.
+    #[error("the station has stopped")]
+    Stopped,
+}
+
+impl Station {
+    /// Starts the camera and the trigger of a [valid](StationConfig::validate) `config`, on the current tokio runtime.
+    ///
+    /// A port in use, an absent PLC and an absent camera are retried, and show in the status.
+    pub fn start(config: StationConfig, inspector: Arc<dyn Inspector>, observer: Arc<dyn Observer>) -> Self {
+        let span = tracing::info_span!("station", station = config.name);
+        let config = Arc::new(config);
+        let camera = Arc::new(Camera::start(&config.name, config.camera.clone()));
+        let driver = Driver::new(Arc::clone(&config), Camera::clone(&camera), inspector, observer);
+        let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
+        let mut tasks = JoinSet::new();
+        let mut plc = None;
+        let mut link = |address: String| {
+            let status = watch::Sender::new(PlcStatus { address, ..PlcStatus::default() });
+            plc = Some(status.subscribe());
+            Link { requests: requests.clone(), signals: driver.signals(), status }
+        };
+        match config.trigger.clone() {
+            TriggerConfig::Call {} => {}
+            TriggerConfig::Timer { interval } => {
+                tasks.spawn(run_timer(interval, requests.clone()));
+            }
+            TriggerConfig::ModbusServer(server) => {
+                let (link, requests) = (link(server.listen.to_string()), requests.clone());
+                let serve = modbus::serve_plc(server, link).instrument(span.clone());
+                tasks.spawn(async move {
+                    tokio::select! {
+                        () = serve => {}
+                        () = requests.closed() => {}
+                    }
+                });
+            }
+            TriggerConfig::ModbusClient(client) => {
+                let link = link(client.address.clone());
+                tasks.spawn(modbus::poll_plc(client, link).instrument(span.clone()));
+            }
+        }
+        let progress = driver.progress();
+        tasks.spawn(driver.run(inbox).instrument(span));
+        let handle = StationHandle { config, camera: Arc::downgrade(&camera), requests, progress, plc };
+        Self { handle, camera, tasks }
+    }
+
+    /// A handle for calls and for the status.
+    pub fn handle(&self) -> StationHandle {
+        self.handle.clone()
+    }
+
+    /// Ends a running inspection with an error, tells the PLC, and frees the port and the camera.
+    pub async fn stop(mut self) {
+        let stop = async {
+            drop(self.handle.requests.send(Request::Stop).await);
+            while self.tasks.join_next().await.is_some() {}
+        };
+        if timeout(STOP_TIMEOUT, stop).await.is_err() {
+            tracing::warn!(station = self.handle.config.name, "the PLC did not confirm the station's stop");
+        }
+        self.tasks.shutdown().await;
+        drop(self.camera);
+    }
+}
+
+impl StationHandle {
+    /// Inspects one part, and returns the result by the deadline. The result may be an error.
+    ///
+    /// Dropping the future does not cancel the inspection.
+    ///
+    /// # Errors
+    ///
+    /// The station did not take the trigger.
+    pub async fn trigger(&self, part: Option<String>) -> Result<Arc<Inspection>, TriggerError> {
+        if self.plc.is_some() {
+            return Err(TriggerError::PlcOnly);
+        }
+        let is_valid =
+            |part: &String| (1..=PART_BYTES_MAX).contains(&part.len()) && !part.contains(char::is_control);
+        if !part.as_ref().is_none_or(is_valid) {
+            return Err(TriggerError::InvalidPart);
+        }
+        let (caller, result) = oneshot::channel();
+        self.requests.send(Request::Call { part, caller }).await.map_err(|_| TriggerError::Stopped)?;
+        result.await.unwrap_or(Err(TriggerError::Stopped))
+    }
+
+    /// The station's state now.
+    pub fn status(&self) -> Status {
+        let mut progress = self.progress.borrow().clone();
+        // An aborted driver has published nothing about its end.
+        if self.requests.is_closed() {
+            progress.state = State::Stopped;
+        }
+        let stopped = || Health {
+            error: Some(CameraError::Down("it was stopped".to_owned())),
+            frames: 0,
+            restarts: 0,
+            last_frame: None,
+        };
+        let camera = self.camera.upgrade().map_or_else(stopped, |camera| camera.health());
+        let plc = self.plc.as_ref().map(|plc| {
+            let status = plc.borrow().clone();
+            PlcStatus { connected: status.connected && plc.has_changed().is_ok(), ..status }
+        });
+        Status::new(&self.config, progress, &camera, plc, Instant::now())
+    }
+}
+
+async fn run_timer(interval: Duration, requests: mpsc::Sender<Request>) {
+    let mut ticks = interval_at(Instant::now() + interval, interval);
+    // After a pause of the machine, a burst of ticks would all see the same part.
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => drop(requests.send(Request::Tick).await),
+            () = requests.closed() => return,
+        }
+    }
+}

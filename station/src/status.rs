@@ -1,0 +1,147 @@
+//! What a station says about itself.
+
+use std::{net::IpAddr, time::Duration};
+
+use serde::{Serialize, Serializer};
+use tokio::time::Instant;
+
+use lineside_station_camera::{CameraError, Health};
+use lineside_station_machine::{Counts, State};
+
+use crate::{Inspection, StationConfig};
+
+/// How long a missed trigger stays among the problems.
+const MISSED_SHOWN_FOR: Duration = Duration::from_secs(60);
+
+/// A station at one moment.
+#[derive(Clone, Debug, Serialize)]
+pub struct Status {
+    /// The station's name.
+    pub name: String,
+    /// The member that runs it.
+    pub member: String,
+    /// Its model, pipeline or route.
+    pub model: String,
+    /// The kind of its trigger.
+    pub trigger: &'static str,
+    /// `idle`, `acquiring`, `inferring` or `stopped`.
+    pub state: &'static str,
+    /// Counts since its start.
+    #[serde(serialize_with = "counts")]
+    pub counts: Counts,
+    /// The last inspection, without its prediction and image.
+    pub last: Option<Inspection>,
+    /// The camera.
+    pub camera: CameraStatus,
+    /// The PLC, for a Modbus trigger.
+    pub plc: Option<PlcStatus>,
+    /// What is wrong now, a sentence each.
+    pub problems: Vec<String>,
+}
+
+/// A station's camera.
+#[derive(Clone, Debug, Serialize)]
+pub struct CameraStatus {
+    /// Its URL without secrets, or its program.
+    pub source: String,
+    /// Whether it delivers images.
+    pub up: bool,
+    /// `ok`, `starting`, `down`, `stalled` or `frozen`.
+    pub state: &'static str,
+    /// Usable images since the start.
+    pub frames: u64,
+    /// How often its connection or program was started again.
+    pub restarts: u64,
+}
+
+/// A station's Modbus connection.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct PlcStatus {
+    /// Whether a connection is open.
+    pub connected: bool,
+    /// Where the server listens, or where the client connects.
+    pub address: String,
+    /// Connections from hosts that `allow` does not list.
+    pub rejected: u64,
+    /// The last such host.
+    pub last_rejected: Option<IpAddr>,
+    /// Why the server cannot listen, or the client has no connection.
+    pub error: Option<String>,
+}
+
+/// The part of the status that the driver publishes.
+#[derive(Clone, Debug)]
+pub(crate) struct Progress {
+    pub(crate) state: State,
+    pub(crate) counts: Counts,
+    pub(crate) last: Option<Inspection>,
+    pub(crate) last_missed: Option<Instant>,
+}
+
+impl Status {
+    pub(crate) fn new(
+        config: &StationConfig,
+        progress: Progress,
+        camera: &Health,
+        plc: Option<PlcStatus>,
+        now: Instant,
+    ) -> Self {
+        let mut problems = Vec::new();
+        if progress.state == State::Stopped {
+            problems.push("the station has stopped".to_owned());
+        }
+        problems.extend(camera.error.as_ref().map(CameraError::to_string));
+        problems.extend(plc.as_ref().and_then(PlcStatus::problem));
+        if let Some(error) = progress.last.as_ref().and_then(|last| last.error.as_ref()) {
+            problems.push(format!("the last inspection ended with error {}: {}", error.code, error.message));
+        }
+        if progress.last_missed.is_some_and(|missed| now < missed + MISSED_SHOWN_FOR) {
+            problems.push(
+                "a trigger was missed in the last minute: triggers come faster than results".to_owned(),
+            );
+        }
+        Self {
+            name: config.name.clone(),
+            member: config.member.clone(),
+            model: config.model.clone(),
+            trigger: config.trigger.kind(),
+            state: progress.state.name(),
+            counts: progress.counts,
+            last: progress.last,
+            camera: CameraStatus {
+                source: config.camera.description(),
+                up: camera.error.is_none(),
+                state: camera.error.as_ref().map_or("ok", CameraError::code),
+                frames: camera.frames,
+                restarts: camera.restarts,
+            },
+            plc,
+            problems,
+        }
+    }
+}
+
+impl PlcStatus {
+    fn problem(&self) -> Option<String> {
+        let address = &self.address;
+        match (&self.error, self.last_rejected) {
+            _ if self.connected => None,
+            (Some(error), _) => Some(error.clone()),
+            (None, Some(peer)) => {
+                Some(format!("no PLC is connected at {address}; {peer} tried, but is not in `trigger.allow`"))
+            }
+            (None, None) => Some(format!("no PLC is connected at {address}")),
+        }
+    }
+}
+
+fn counts<S: Serializer>(counts: &Counts, serializer: S) -> Result<S::Ok, S::Error> {
+    let Counts { triggers, ok, nok, errors, missed } = *counts;
+    serializer.collect_map([
+        ("triggers", triggers),
+        ("ok", ok),
+        ("nok", nok),
+        ("errors", errors),
+        ("missed", missed),
+    ])
+}

@@ -1,0 +1,123 @@
+//! A station with a snapshot camera, and a model that responds when the test tells it to.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::TcpListener,
+    sync::{mpsc, oneshot},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use lineside_station::{
+    BoxFuture, CameraConfig, InspectError, InspectRequest, Inspection, Inspector, Observer, Prediction,
+    Station, StationConfig, StationHandle, Status, TriggerConfig,
+};
+
+/// Longest wait for any state, and the deadline of tests that are not about deadlines.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+
+pub(crate) const PASS: &str = r#"{"verdict": "OK", "labels": [{"score": 0.875}]}"#;
+pub(crate) const FAIL: &str = r#"{"verdict": "NOK"}"#;
+
+pub(crate) struct TestStation {
+    pub(crate) station: Station,
+    pub(crate) handle: StationHandle,
+    pub(crate) camera: JoinSet<()>,
+    inferences: mpsc::Receiver<Inference>,
+    observed: mpsc::Receiver<Inspection>,
+}
+
+/// A request that waits for the test's response.
+pub(crate) struct Inference {
+    pub(crate) request: InspectRequest,
+    pub(crate) response: oneshot::Sender<Result<Prediction, InspectError>>,
+}
+
+impl TestStation {
+    pub(crate) async fn start(trigger: TriggerConfig, deadline: Duration) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = Some(format!("http://{}/", listener.local_addr().unwrap()));
+        let mut camera = JoinSet::new();
+        camera.spawn(serve_snapshots(listener));
+        let config = StationConfig {
+            name: "press".to_owned(),
+            member: "edge".to_owned(),
+            model: "seals".to_owned(),
+            camera: CameraConfig { url, ..CameraConfig::default() },
+            trigger,
+            deadline,
+            ..StationConfig::default()
+        };
+        config.validate().unwrap();
+        let ((inspector, inferences), (observer, observed)) = (mpsc::channel(64), mpsc::channel(1024));
+        let station = Station::start(config, Arc::new(Forward(inspector)), Arc::new(Forward(observer)));
+        let this = Self { handle: station.handle(), station, camera, inferences, observed };
+        this.until(|status| status.camera.up).await;
+        this
+    }
+
+    pub(crate) async fn until(&self, holds: impl Fn(&Status) -> bool) -> Status {
+        eventually(async || holds(&self.handle.status())).await;
+        self.handle.status()
+    }
+
+    pub(crate) async fn inference(&mut self) -> Inference {
+        timeout(PATIENCE, self.inferences.recv()).await.unwrap().unwrap()
+    }
+
+    pub(crate) async fn observed(&mut self) -> Inspection {
+        timeout(PATIENCE, self.observed.recv()).await.unwrap().unwrap()
+    }
+
+    /// Responds to the next inference, and waits for the inspection's end.
+    pub(crate) async fn predict(&mut self, json: &'static str) -> Inspection {
+        self.inference().await.respond(json);
+        self.observed().await
+    }
+}
+
+impl Inference {
+    pub(crate) fn respond(self, json: &'static str) {
+        drop(self.response.send(Ok(Prediction { model_version: Some("3".to_owned()), json: json.into() })));
+    }
+}
+
+pub(crate) async fn eventually(mut holds: impl AsyncFnMut() -> bool) {
+    let wait = async {
+        while !holds().await {
+            sleep(Duration::from_millis(2)).await;
+        }
+    };
+    timeout(PATIENCE, wait).await.expect("the state is reached");
+}
+
+struct Forward<T>(mpsc::Sender<T>);
+
+impl Inspector for Forward<Inference> {
+    fn inspect(&self, request: InspectRequest) -> BoxFuture<Result<Prediction, InspectError>> {
+        let (response, wait) = oneshot::channel();
+        drop(self.0.try_send(Inference { request, response }));
+        Box::pin(async { wait.await.unwrap_or(Err(InspectError::Failed("the test is over".to_owned()))) })
+    }
+}
+
+impl Observer for Forward<Inspection> {
+    fn observe(&self, inspection: &Inspection) {
+        drop(self.0.try_send(inspection.clone()));
+    }
+}
+
+/// Responds to each request with the markers of a JPEG file around a new number.
+async fn serve_snapshots(listener: TcpListener) {
+    for number in 0_u64.. {
+        let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+        let mut line = String::new();
+        while stream.read_line(&mut line).await.is_ok_and(|bytes| bytes > 2) {}
+        let head = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 16\r\n\r\n";
+        let response =
+            [head.as_bytes(), b"\xff\xd8\xff\xfe\0\x0a", &number.to_be_bytes(), b"\xff\xd9"].concat();
+        drop(stream.write_all(&response).await);
+    }
+}
