@@ -75,7 +75,7 @@ impl Shared {
         drop(feed);
         match after {
             Some(error) if before != Some(error.code()) => {
-                warn!(station = self.station, %error, "camera failed")
+                warn!(station = self.station, %error, "camera failed");
             }
             None if before.is_some() => info!(station = self.station, "camera delivers images"),
             Some(_) | None => {}

@@ -6,6 +6,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use crate::{
     CameraConfig, CameraError,
     program::Program,
+    redact,
     secret::{Login, set_login},
 };
 
@@ -33,7 +34,7 @@ pub(crate) fn rtsp(mut url: Url, config: &CameraConfig) -> Result<Program, Camer
     let timeout = (config.timeout * 2).as_micros().min(i32::MAX as u128).to_string();
     let options =
         [("rtsp_transport", "tcp"), ("timeout", &timeout), ("probesize", "32"), ("analyzeduration", "0")];
-    if secrets.is_empty() {
+    if redact(url.as_str()) == url.as_str() {
         let options = options.map(|(key, value)| [format!("-{key}"), value.to_owned()]);
         let mut input = Vec::from_iter(options.iter().flatten().map(String::as_str));
         input.extend(["-protocol_whitelist", RTSP_PROTOCOLS, "-f", "rtsp", "-i", url.as_str()]);

@@ -171,3 +171,58 @@ impl Drop for ProcessGroup {
         }
     }
 }
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::fs;
+
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::{Camera, CameraConfig};
+
+    fn start(command: &[&str]) -> Camera {
+        let command = command.iter().copied().map(str::to_owned).collect();
+        Camera::start("press", CameraConfig { command, ..CameraConfig::default() })
+    }
+
+    async fn eventually<T>(probe: impl Fn() -> Option<T>) -> T {
+        for _ in 0..6000 {
+            if let Some(value) = probe() {
+                return value;
+            }
+            sleep(Duration::from_millis(5)).await;
+        }
+        panic!("timed out");
+    }
+
+    async fn wait_for_error(camera: &Camera, end: &str) {
+        eventually(|| camera.health().error.filter(|error| error.to_string().ends_with(end))).await;
+    }
+
+    #[tokio::test]
+    async fn program_that_ends_is_quoted_without_secrets_and_restarted() {
+        let script =
+            "printf 'rtsp://a:%03000d@cam\\n' 7 >&2; echo 'rtsp://a:hunter2@cam refused' >&2; exit 3";
+        let camera = start(&["sh", "-c", script]);
+        wait_for_error(&camera, "sh ended (exit status: 3): rtsp://***@cam refused").await;
+        eventually(|| (camera.health().restarts > 0).then_some(())).await;
+    }
+
+    #[tokio::test]
+    async fn missing_program_and_other_output_are_errors() {
+        wait_for_error(&start(&["/nonexistent/grab"]), "install it on this machine").await;
+        wait_for_error(&start(&["echo", "hello"]), "other than JPEG, PNG or BMP images").await;
+    }
+
+    #[tokio::test]
+    async fn dropping_the_camera_kills_what_its_script_started() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let camera = start(&["sh", "-c", "sleep 600 & echo $! >$0; wait", file.path().to_str().unwrap()]);
+        let id: u32 = eventually(|| fs::read_to_string(&file).ok()?.trim().parse().ok()).await;
+        let is_running = || fs::read(format!("/proc/{id}/cmdline")).is_ok_and(|line| !line.is_empty());
+        eventually(|| is_running().then_some(())).await;
+        drop(camera);
+        eventually(|| (!is_running()).then_some(())).await;
+    }
+}

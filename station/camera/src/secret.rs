@@ -10,26 +10,22 @@ use crate::{CameraConfig, CameraError};
 /// Most bytes read from a password file, which may be a device by mistake.
 const PASSWORD_BYTES_MAX: u64 = 1024;
 
-/// Replaces the login and the query of each URL in a text with `***`. Some cameras take their password in the query.
+/// What precedes a secret behind the host: cameras take their password in the query, and some in the path.
+const SECRET_MARKS: [&str; 3] = ["?", "password=", "pwd="];
+
+/// Replaces the login and the query of a URL in a text with `***`, and what follows the query too.
 #[must_use]
 pub fn redact(text: &str) -> String {
     let Some((before, rest)) = text.split_once("://") else { return text.to_owned() };
+    let lower = rest.to_ascii_lowercase();
+    let secret = SECRET_MARKS.iter().filter_map(|mark| Some(lower.find(mark)? + mark.len())).min();
     // A password that is not encoded may have any character, so all up to the last `@` is hidden.
-    let (login, rest) = match rest.rsplit_once('@') {
+    let (login, start) = rest.rfind('@').map_or(("", 0), |at| ("***", at));
+    match secret.map(|end| rest.get(start..end)) {
+        None => format!("{before}://{login}{}", &rest[start..]),
+        Some(Some(shown)) => format!("{before}://{login}{shown}***"),
         // That `@` may as well be a part of the query.
-        Some((login, _)) if login.contains('?') => return format!("{before}://***"),
-        Some((_, rest)) => ("***@", rest),
-        None => ("", rest),
-    };
-    match rest.split_once('?') {
-        Some((path, query)) => {
-            let after = query.split_once(' ').map(|(_, after)| after).filter(|after| !after.contains('?'));
-            format!(
-                "{before}://{login}{path}?***{}",
-                after.map(|after| format!(" {after}")).unwrap_or_default()
-            )
-        }
-        None => format!("{before}://{login}{rest}"),
+        Some(None) => format!("{before}://***"),
     }
 }
 
@@ -73,7 +69,8 @@ mod tests {
         for (text, shown) in [
             ("rtsp://cam/1", "rtsp://cam/1"),
             ("rtsp://a:p@s/s w@cam/1: refused", "rtsp://***@cam/1: refused"),
-            ("open http://cam/a?pwd=x failed", "open http://cam/a?*** failed"),
+            ("open http://cam/a?pwd=x failed", "open http://cam/a?***"),
+            ("rtsp://cam/user=a_Password=x_channel=1", "rtsp://cam/user=a_Password=***"),
             ("http://cam/a?pwd=x@y", "http://***"),
             ("http://a/?p=x and http://b/?p=y", "http://a/?***"),
             ("what? me@home", "what? me@home"),
