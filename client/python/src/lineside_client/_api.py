@@ -1,0 +1,294 @@
+"""The operations as flows: what each sends, and how its response is read."""
+
+from __future__ import annotations
+
+import base64
+import json
+import math
+import os
+import uuid
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO
+from urllib.parse import parse_qs, quote, urlencode, urlsplit
+
+import httpx
+
+from ._errors import DeadlineExceeded, JobFailed, LinesideError, Unavailable, from_response
+from ._failover import BACKOFF_MAX_S, Emit, Failover, Flow, Read, Request, Sleep
+from ._results import Embeddings, Generation, Inference, Job, JobPage, JobStatus, Json, Prediction, Usage
+from ._tensor import Tensor
+
+if TYPE_CHECKING:
+    from numpy.typing import NDArray
+
+Prompt = str | Sequence[Mapping[str, Any]]
+
+JSON_LENGTH = "Inference-Header-Content-Length"
+EVENT_BYTES_MAX = 16 << 20
+# How long the gateway holds one request of `wait`: below the idle timeout of usual proxies.
+POLL_S = 20.0
+# `Generation` has no place for what these ask for.
+UNSUPPORTED_OPTIONS = {"n", "logprobs", "top_logprobs", "stream", "stream_options", "messages"}
+
+
+class Api:
+    """In every method, `timeout` is in seconds and replaces the client's."""
+
+    def __init__(self, failover: Failover, timeout: float) -> None:
+        self.failover, self.timeout = failover, _seconds(timeout)
+
+    def predict(
+        self,
+        model: str,
+        image: str | os.PathLike[str] | bytes | BinaryIO | Mapping[str, Any],
+        *,
+        version: str | int | None = None,
+        top_k: int | None = None,
+        threshold: float | None = None,
+        heatmap: bool = False,
+        timeout: float | None = None,
+    ) -> Flow[Prediction]:
+        """Runs a model on an image file: its path, its bytes or the open file. A dict is JSON, for texts and tables."""
+        query = _query(top_k=top_k, threshold=threshold, heatmap="true" if heatmap else None)
+        request = self._request("POST", f"{_model_path(model, version)}/predict{query}", timeout, runs_model=True)
+        if isinstance(image, Mapping):
+            _set_json(request, image)
+        else:
+            request.body = _file(image)
+        return self.failover.fetch(request, lambda _, body: Prediction.from_json(json.loads(body)))
+
+    def infer(
+        self,
+        model: str,
+        inputs: Mapping[str, Tensor | NDArray[Any]],
+        *,
+        version: str | int | None = None,
+        outputs: Sequence[str] = (),
+        parameters: Mapping[str, bool | int | float | str] | None = None,
+        timeout: float | None = None,
+    ) -> Flow[Inference]:
+        """Runs a model on tensors or numpy arrays by name. Without `outputs`, all are returned."""
+        tensors = {name: _tensor(name, value) for name, value in inputs.items()}
+        parameters = {**(parameters or {}), "binary_data_output": True}
+        document: Json = {"parameters": parameters}
+        document["inputs"] = [
+            {"name": name, "datatype": one.datatype, "shape": one.shape, "parameters": {"binary_data_size": len(one.data)}}
+            for name, one in tensors.items()
+        ]
+        if outputs:
+            document["outputs"] = [{"name": name, "parameters": {"binary_data": True}} for name in _strings(outputs)]
+        head = json.dumps(document).encode()
+        request = self._request("POST", f"{_model_path(model, version)}/infer", timeout, runs_model=True)
+        request.body = b"".join([head, *(tensor.data for tensor in tensors.values())])
+        request.headers = {JSON_LENGTH: str(len(head)), "Content-Type": "application/octet-stream"}
+        # A step of a sequence changes the model's state.
+        request.resend = not parameters.get("sequence_id")
+        return self.failover.fetch(request, _inference)
+
+    def embed(
+        self, /, model: str, texts: str | Sequence[str], *, timeout: float | None = None, **options: Any
+    ) -> Flow[Embeddings]:
+        """Turns texts into vectors. `options` are fields of `/v1/embeddings`, such as `dimensions` and `prompt_name`."""
+        request = self._request("POST", "/v1/embeddings", timeout, runs_model=True)
+        _set_json(request, dict(model=model, input=_strings(texts), encoding_format="float", **options))
+        return self.failover.fetch(request, _embeddings)
+
+    def generate(self, /, model: str, prompt: Prompt, *, timeout: float | None = None, **options: Any) -> Flow[Generation]:
+        """Has a language model respond to a user's text, or to a list of messages.
+
+        `options` are fields of `/v1/chat/completions`, such as `max_tokens`. The timeout applies to each token.
+        """
+        return Generation.join((yield from self._generate(model, prompt, timeout, options, is_streamed=False)))
+
+    def generate_stream(self, /, model: str, prompt: Prompt, *, timeout: float | None = None, **options: Any) -> Flow[object]:
+        """Like `generate`, but yields the parts as they come. Closing the iterator cancels the request."""
+        return self._generate(model, prompt, timeout, options, is_streamed=True)
+
+    def submit_job(self, /, model: str, inputs: Mapping[str, Any], *, timeout: float | None = None, **options: Any) -> Flow[Job]:
+        """Stores a request for later. `inputs` are lists, arrays, or what the model's task takes, such as `image`.
+
+        `options` are fields of `/v1/predictions`, such as `priority`, `scheduled_at` and `webhook`.
+        """
+        if "idempotency_key" in options:
+            raise TypeError("idempotency_key is not supported: it holds at one gateway only, and this client uses several")
+        request = self._request("POST", "/v1/predictions", timeout)
+        _set_json(request, dict(model=model, input={name: _job_input(value) for name, value in inputs.items()}, **options))
+        request.headers["Idempotency-Key"] = uuid.uuid4().hex
+        return self.failover.fetch(request, _job)
+
+    def get_job(self, job_id: str, *, timeout: float | None = None) -> Flow[Job]:
+        """Returns a job as it is now."""
+        return self.failover.fetch(self._request("GET", _job_path(job_id), timeout), _job)
+
+    def cancel_job(self, job_id: str, *, timeout: float | None = None) -> Flow[Job]:
+        """Cancels a job, unless it has ended."""
+        return self.failover.fetch(self._request("POST", f"{_job_path(job_id)}/cancel", timeout), _job)
+
+    def list_jobs(
+        self,
+        *,
+        status: JobStatus | None = None,
+        limit: int | None = None,
+        cursor: str | None = None,
+        timeout: float | None = None,
+    ) -> Flow[JobPage]:
+        """Returns a page of the caller's jobs on all gateways."""
+        path = f"/v1/predictions{_query(status=status, limit=limit, cursor=cursor)}"
+        return self.failover.fetch(self._request("GET", path, timeout), _job_page)
+
+    def wait_job(self, job_id: str, *, timeout: float | None = None) -> Flow[Job]:
+        """Waits until a job has succeeded, also through outages: without `timeout`, for ever. Raises `JobFailed` otherwise."""
+        clock = self.failover.clock
+        deadline = math.inf if timeout is None else clock() + _seconds(timeout)
+        job: Job | None = None
+        outage: LinesideError | None = None
+        while job is None or not job.has_ended:
+            if (left := deadline - clock()) <= 0:
+                message = f"job {job_id} has not ended within {timeout} s, and is not cancelled"
+                raise DeadlineExceeded(message, "DEADLINE_EXCEEDED_RUNNING", retryable=True) from outage
+            query = _query(after=job.raw["revision"], wait_ms=math.ceil(min(left, POLL_S) * 1000)) if job else ""
+            request = Request("GET", _job_path(job_id) + query, min(left, POLL_S + self.timeout))
+            try:
+                job, outage = (yield from self.failover.fetch(request, _job)), None
+            except (Unavailable, DeadlineExceeded) as error:
+                if error.code == "UNTRUSTED":
+                    raise
+                outage = error
+                yield Sleep(min(max(deadline - clock(), 0), BACKOFF_MAX_S))
+        if job.status != "succeeded":
+            failure = JobFailed(f"job {job_id}: {job.error or job.status}", f"JOB_{job.status.upper()}")
+            failure.job = job
+            raise failure
+        return job
+
+    def _request(self, method: str, path: str, timeout: float | None, runs_model: bool = False) -> Request:
+        return Request(method, path, self.timeout if timeout is None else _seconds(timeout), runs_model=runs_model)
+
+    def _generate(
+        self, model: str, prompt: Prompt, timeout: float | None, options: Json, is_streamed: bool
+    ) -> Flow[list[Generation]]:
+        if unsupported := sorted(UNSUPPORTED_OPTIONS.intersection(options)):
+            raise TypeError(f"the option {unsupported[0]} is not supported: leave it out, or use OpenAI's client")
+        messages = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else [dict(one) for one in prompt]
+        request = self._request("POST", "/v1/chat/completions", timeout, runs_model=True)
+        _set_json(request, dict(model=model, messages=messages, stream=True, stream_options={"include_usage": True}, **options))
+
+        def receive(headers: httpx.Headers) -> Flow[list[Generation]]:
+            parts: list[Generation] = []
+            rest = b""
+            # The head comes with the first token, and each token has the whole timeout.
+            request.deadline = self.failover.clock() + request.timeout
+            while data := (yield Read()):
+                # Not httpx's lines: they also end at characters that JSON leaves unescaped, such as U+2028.
+                *lines, rest = (rest + data).split(b"\n")
+                if len(rest) > EVENT_BYTES_MAX:
+                    raise ValueError(f"an event has more than {EVENT_BYTES_MAX} bytes")
+                for event in (line[5:].strip() for line in lines if line.startswith(b"data:")):
+                    if event == b"[DONE]":
+                        # A body that is read to its end leaves the connection usable.
+                        with suppress(httpx.RequestError):
+                            yield Read()
+                        return parts
+                    if "error" in (document := json.loads(event)):
+                        error = from_response(200, headers, event)
+                        # Whatever the code says, the model was running.
+                        error.executed = "maybe"
+                        raise error
+                    part = Generation.from_event(document, headers.get("x-lineside-dropped"))
+                    if is_streamed:
+                        # Another attempt would repeat, or contradict, what the user has seen.
+                        request.resend = False
+                        yield Emit(part)
+                    else:
+                        parts.append(part)
+                    request.deadline = self.failover.clock() + request.timeout
+            raise Unavailable("the stream broke off before its end", "LOST", "maybe", True)
+
+        return self.failover.send(request, receive)
+
+
+def _seconds(timeout: float) -> float:
+    if not 0 < timeout < math.inf:
+        raise ValueError(f"timeout must be a positive number of seconds, not {timeout}")
+    return timeout
+
+
+def _strings(texts: str | Sequence[str]) -> list[str]:
+    return [texts] if isinstance(texts, str) else list(texts)
+
+
+def _segment(name: str) -> str:
+    # Quoting leaves these as they are, and they would lead to another route.
+    if name in ("", ".", ".."):
+        raise ValueError(f"{name!r} is not a model's name, a version or a job's id")
+    return quote(name, safe="")
+
+
+def _model_path(model: str, version: str | int | None) -> str:
+    return f"/v2/models/{_segment(model)}" + ("" if version is None else f"/versions/{_segment(str(version))}")
+
+
+def _job_path(job_id: str) -> str:
+    return f"/v1/predictions/{_segment(job_id)}"
+
+
+def _query(**values: object) -> str:
+    query = urlencode({name: value for name, value in values.items() if value is not None})
+    return query and f"?{query}"
+
+
+def _set_json(request: Request, document: Mapping[str, Any]) -> None:
+    request.body = json.dumps(dict(document), allow_nan=False).encode()
+    request.headers["Content-Type"] = "application/json"
+
+
+def _file(source: Any) -> bytes:
+    if isinstance(source, str | os.PathLike):
+        return Path(source).read_bytes()
+    content = source.read() if hasattr(source, "read") else source
+    if not isinstance(content, bytes | bytearray | memoryview):
+        raise TypeError(f"an image is a path, bytes or a binary file, not {type(content).__name__}: encode it as PNG or JPEG")
+    return bytes(content)
+
+
+def _tensor(name: str, value: Tensor | NDArray[Any]) -> Tensor:
+    if isinstance(value, Tensor):
+        return value
+    if not hasattr(value, "astype"):
+        raise TypeError(f"the input {name!r} has no datatype: pass a numpy array, or Tensor.from_list(values, 'FP32')")
+    return Tensor.from_numpy(value)
+
+
+def _job_input(value: Any) -> Any:
+    if isinstance(value, bytes | bytearray | os.PathLike) or hasattr(value, "read"):
+        return f"data:application/octet-stream;base64,{base64.b64encode(_file(value)).decode()}"
+    return value.tolist() if hasattr(value, "tolist") else value
+
+
+def _inference(headers: httpx.Headers, body: bytes) -> Inference:
+    end = int(headers.get(JSON_LENGTH, len(body)))
+    document, outputs = json.loads(body[:end]), {}
+    for output in document["outputs"]:
+        start, end = end, end + output["parameters"]["binary_data_size"]
+        outputs[output["name"]] = Tensor(output["datatype"], tuple(output["shape"]), body[start:end])
+    if end != len(body):
+        raise ValueError(f"the outputs end at byte {end} of {len(body)}")
+    return Inference(document["model_name"], document["model_version"], outputs)
+
+
+def _embeddings(_: httpx.Headers, body: bytes) -> Embeddings:
+    document = json.loads(body)
+    rows = sorted(document["data"], key=lambda row: row["index"])
+    return Embeddings(document["model"], [row["embedding"] for row in rows], Usage.from_json(document.get("usage")))
+
+
+def _job(_: httpx.Headers, body: bytes) -> Job:
+    return Job.from_json(json.loads(body))
+
+
+def _job_page(_: httpx.Headers, body: bytes) -> JobPage:
+    document = json.loads(body)
+    cursor = parse_qs(urlsplit(document["next"]).query)["cursor"][0] if document["next"] else None
+    return JobPage([Job.from_json(row) for row in document["results"]], cursor, document["missing"])

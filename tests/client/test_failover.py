@@ -1,0 +1,237 @@
+"""Gateways are learned and replaced, and only what is safe is sent twice."""
+
+import asyncio
+import json
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import httpx
+import lineside_client as lineside
+import numpy as np
+import pytest
+from fake import disconnect, forward, hang, lose_power, reject, respond, trickle
+from harness import free_port
+from lineside_client import AsyncClient, Client
+from lineside_client._failover import Request, TimeLeft
+from lineside_client._gateways import Gateways
+
+TOKEN = b'data: {"model": "talk", "choices": [{"delta": {"content": "?"}}]}\n\n'
+DRAINING = {"error": {"message": "leaving", "code": "draining"}}
+
+
+def addends(number=1):
+    return {"a": np.array([number], "f4"), "b": np.array([2], "f4")}
+
+
+def add(client, number=1, **options):
+    return client.infer("add", addends(number), **options)["sum"].tolist()[0]
+
+
+def url(member, scheme="http"):
+    return f"{scheme}://{member.http}"
+
+
+def closed_port():
+    return f"http://127.0.0.1:{free_port()}"
+
+
+def failure(kind, call):
+    with pytest.raises(kind) as caught:
+        call()
+    return caught.value
+
+
+def test_no_request_of_5000_is_lost_while_its_gateway_is_killed(gate):
+    def send(number):
+        if number == 2000:
+            assert client.gateways[0] == url(gate)
+            gate.kill()
+        return add(client, number)
+
+    with Client(url(gate)) as client, ThreadPoolExecutor(4) as threads:
+        assert list(threads.map(send, range(5000))) == [number + 2 for number in range(5000)]
+        assert client.gateways[-1] == url(gate)
+
+
+def test_no_task_loses_a_request_while_its_gateway_is_killed(gate):
+    async def work(client, numbers):
+        for number in numbers:
+            if number == 200:
+                gate.kill()
+            assert (await client.infer("add", addends(number)))["sum"].tolist() == [number + 2]
+
+    async def main():
+        numbers = iter(range(400))
+        async with AsyncClient(url(gate)) as client:
+            await asyncio.gather(*(work(client, numbers) for _ in range(8)))
+            assert client.gateways[-1] == url(gate)
+
+    asyncio.run(main())
+
+
+def test_a_machine_without_power_is_left_long_before_the_timeout(fake, press):
+    async def in_a_task(urls):
+        async with AsyncClient(urls, discover=False, timeout=30) as client:
+            return (await client.infer("add", addends()))["sum"].tolist()
+
+    dead = fake(lose_power)
+    with Client([dead.url, url(press)], discover=False, timeout=30) as client, ThreadPoolExecutor() as threads:
+        task = threads.submit(asyncio.run, in_a_task([dead.url, url(press)]))
+        assert (add(client), task.result(), len(dead.requests)) == (3, [3], 2)
+
+
+def test_gateways_are_learned_from_the_first_that_responds(connect, cluster, gate):
+    dead = closed_port()
+    client = connect([dead, url(gate)])
+    assert add(client) == 3
+    assert client.gateways[0] == url(gate)
+    assert set(client.gateways) == {dead, *map(url, cluster.running())}
+
+
+def test_gateways_that_left_or_are_another_machine_s_loopback_are_not_kept():
+    row = lambda http, state="alive": {"state": state, "member": {"http": http}}
+    gateways = Gateways(["https://press.example"], discover=True)
+    assert gateways.claim_discovery(0) and not gateways.claim_discovery(0.5)
+    gateways.learn("https://press.example", [row("192.0.2.1:80"), row("[2001:db8::1]:80"), row("127.0.0.1:80"), row(None)], 0)
+    assert gateways.urls == ["https://press.example", "https://192.0.2.1:80", "https://[2001:db8::1]:80"]
+    assert not gateways.claim_discovery(29) and gateways.claim_discovery(30)
+    gateways.learn("https://press.example", [row("192.0.2.1:80", "left"), {"state": "alive"}], 30)
+    assert gateways.urls == ["https://press.example"]
+
+
+def test_after_https_a_plain_gateway_is_not_used(cluster, gate, ca, create_key):
+    key = create_key("roaming", "--method", "infer", "--method", "cluster.members")
+    with Client(url(cluster["weld"], "https"), ca=ca, api_key=key) as client:
+        assert add(client) == 3
+        assert set(client.gateways) == {url(member, "https") for member in cluster.running()}
+    with Client(url(gate, "https"), ca=ca, api_key=key, timeout=0.3) as client:
+        assert failure(lineside.Unavailable, lambda: add(client)).code == "UNREACHABLE"
+
+
+def test_a_private_ca_must_be_given(connect, press, ca):
+    assert add(connect(url(press, "https"), ca=ca)) == 3
+    start = time.monotonic()
+    error = failure(lineside.Unavailable, lambda: add(connect(url(press, "https"), timeout=30)))
+    assert error.code == "UNTRUSTED" and "certs ca" in error.message and time.monotonic() - start < 20
+
+
+def test_a_key_s_scope_applies_and_a_lack_of_discovery_is_logged(press, create_key, caplog):
+    with Client(url(press), api_key=create_key("narrow", "--model", "add")) as client:
+        assert add(client) == 3
+        failure(lineside.PermissionDenied, lambda: client.embed("embed", "text"))
+        assert client.gateways == [url(press)] and caplog.text.count("cluster.members") == 1
+    with Client(url(press), api_key="lsk_wrong") as client:
+        for call in (lambda: add(client), lambda: client.embed("embed", "text")):
+            assert failure(lineside.Unauthenticated, call).code == "UNAUTHENTICATED"
+
+
+@pytest.mark.parametrize("step", [disconnect, reject(503, "DRAINING"), respond(502, b"<html>"), reject(502, "LOST", "maybe")])
+def test_a_stateless_request_goes_to_the_next_gateway(connect, fake, press, step):
+    first = fake(step)
+    assert add(connect([first.url, url(press)], discover=False)) == 3
+    assert len(first.requests) == 1
+
+
+@pytest.mark.parametrize(
+    "step,code",
+    [
+        (reject(502, "LOST", "maybe", retryable=False), "LOST"),
+        (reject(404, "MODEL_NOT_FOUND"), "MODEL_NOT_FOUND"),
+        (reject(429, "RATE_LIMITED", retry_after_ms=60_000), "RATE_LIMITED"),
+        (respond(200, b"<html>"), "BAD_RESPONSE"),
+        (respond(307, b"", {"Location": "/elsewhere"}), "BAD_RESPONSE"),
+    ],
+)
+def test_other_errors_end_the_request(connect, fake, step, code):
+    first, second = fake(step), fake(disconnect)
+    assert failure(lineside.LinesideError, lambda: add(connect([first.url, second.url], discover=False))).code == code
+    assert (len(first.requests), second.requests) == (1, [])
+
+
+def test_a_busy_gateway_gets_its_pause_and_the_time_that_is_left(connect, fake, press):
+    busy = fake(reject(503, "BUSY", retry_after_ms=200), forward(press))
+    assert add(connect([busy.url, closed_port()], discover=False)) == 3
+    first, second = (int(one.headers["X-Request-Timeout-Ms"]) for one in busy.requests)
+    assert second <= first - 199 and first <= 10_000
+
+
+def test_a_request_that_breaks_connections_is_sent_three_times(connect, fake):
+    gateway = fake(disconnect)
+    error = failure(lineside.Unavailable, lambda: add(connect(gateway.url, discover=False)))
+    assert (error.code, error.executed, len(gateway.requests)) == ("LOST", "maybe", 3)
+
+
+@pytest.mark.parametrize("step", [hang, trickle])
+def test_the_timeout_holds_and_the_next_request_goes_elsewhere(connect, fake, press, step):
+    client = connect([fake(step).url, url(press)], discover=False)
+    failure(lineside.DeadlineExceeded, lambda: add(client, timeout=0.5))
+    assert add(client) == 3
+
+
+def test_each_phase_of_a_request_gets_only_the_time_that_is_left(fake):
+    """Holds httpx to reading each timeout late, which its documents do not promise."""
+    now = [0.0]
+    timeout = TimeLeft(Request("GET", "/", 60, deadline=60), lambda: now[0])
+    gateway = fake(lambda handler: (respond(200, b"")(handler), hang(handler)))
+    with httpx.HTTPTransport() as transport:
+        response = transport.handle_request(httpx.Request("GET", gateway.url, extensions={"timeout": timeout}))
+        now[0], start = 60, time.monotonic()
+        failure(httpx.ReadTimeout, response.read)
+        assert time.monotonic() - start < 30
+
+
+def test_a_step_of_a_sequence_is_sent_once(connect, fake):
+    gateway = fake(disconnect)
+    client = connect([closed_port(), gateway.url], discover=False)
+    error = failure(lineside.Unavailable, lambda: add(client, parameters={"sequence_id": 1}))
+    assert (error.executed, len(gateway.requests)) == ("maybe", 1)
+
+
+def test_a_job_whose_response_is_lost_is_stored_once(connect, cluster, fake, gate, press):
+    direct = connect(url(press))
+    before = {job.id for job in direct.list_jobs().jobs}
+    lossy = fake(forward(press, deliver=False), forward(press))
+    job = connect([closed_port(), lossy.url, url(cluster["weld"])], discover=False).submit_job("add", addends())
+    assert {job.id for job in direct.list_jobs().jobs} - before == {job.id} and len(lossy.requests) == 2
+    direct.wait_job(job.id)
+
+
+def test_a_job_that_may_be_stored_never_goes_to_another_gateway(connect, fake):
+    first = fake(respond(503, DRAINING))
+    second = fake(disconnect, respond(503, DRAINING), reject(401, "UNAUTHENTICATED", retryable=False))
+    client = connect([first.url, second.url], discover=False)
+    error = failure(lineside.Unauthenticated, lambda: client.submit_job("add", addends()))
+    assert (error.executed, error.gateway, len(first.requests)) == ("maybe", second.url, 1)
+
+
+def test_waiting_for_a_job_outlasts_an_outage(fake, press):
+    with Client(url(press)) as direct, Client(fake(*[disconnect] * 3, forward(press)).url, discover=False) as client:
+        assert client.wait_job(direct.submit_job("add", addends()).id).output["sum"] == 3
+
+
+@pytest.mark.parametrize("end", [b"", b"data: %s\n\n" % json.dumps(DRAINING).encode()], ids=["cut", "error"])
+def test_a_stream_fails_over_only_before_its_first_token(connect, fake, press, end):
+    client = lambda body: connect([fake(respond(200, body)).url, url(press)], discover=False)
+    assert "".join(part.text for part in client(end).generate_stream("talk", "hi", max_tokens=3)) == "abc"
+
+    stream = client(TOKEN + end).generate_stream("talk", "hi", max_tokens=3)
+    assert next(stream).text == "?"
+    assert failure(lineside.Unavailable, lambda: next(stream)).executed == "maybe"
+    # Here the user has seen nothing, so the response begins again.
+    assert client(TOKEN + end).generate("talk", "hi", max_tokens=3).text == "abc"
+
+
+def test_closing_a_stream_closes_its_connection(connect, fake):
+    closed = threading.Event()
+
+    def step(handler):
+        respond(200, TOKEN)(handler)
+        handler.rfile.read()
+        closed.set()
+
+    stream = connect(fake(step).url, discover=False).generate_stream("talk", "hi")
+    next(stream)
+    assert not closed.is_set()
+    stream.close()
+    assert closed.wait(30)
