@@ -1,0 +1,158 @@
+"""A whole line: an RTSP camera, a PLC on each side of Modbus, and nodes that fail."""
+
+import contextlib
+import os
+import random
+import signal
+import time
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+from cameras import MEDIAMTX, PASSWORD, SECRET, USER, Relay, Stream
+from harness import Member, free_port, wait_until
+from line import PROGRAM, Line, Plc, PlcServer, modbus_client, modbus_server, station
+from parts import Part
+
+TRIGGERS = int(os.environ.get("LINESIDE_STATION_TRIGGERS", 100))
+CAMERA_DELAY_S = 0.2
+
+
+@pytest.fixture(scope="module")
+def stream(tmp_path_factory):
+    if not MEDIAMTX.exists() and os.environ.get("CI") != "true":
+        pytest.skip("`run` gets mediamtx with micromamba, which is missing")
+    with Relay(tmp_path_factory.mktemp("relay")) as relay, Stream(relay) as stream:
+        yield stream
+
+
+class Conveyor:
+    """Moves parts past two stations, and checks every result."""
+
+    def __init__(self, line, stream, plcs):
+        self.line, self.stream, self.plcs, self.results = line, stream, plcs, []
+
+    def trigger(self, part):
+        for plc in self.plcs:
+            plc.trigger(part.number)
+
+    def check(self, part):
+        results = [plc.take_result() for plc in self.plcs]
+        self.results += results
+        for result in results:
+            assert result.part == part.number, (part, result)
+            assert result.verdict[0] == "error" if result.error else result.verdict == part.verdict, (part, result)
+        return results
+
+    def inspect(self, part):
+        """Returns whether both stations gave a verdict."""
+        self.stream.show(part)
+        self.trigger(part)
+        if has_error := any(result.error for result in self.check(part)):
+            self.wait_for_cameras()
+        return not has_error
+
+    def wait_for_cameras(self):
+        for name in ["server", "client"]:
+            self.line.wait_for_camera(name)
+
+    def freeze(self, good, bad):
+        """The relay holds back images of a good part, and releases them when the stations wait for the bad one after it."""
+        self.stream.show(good)
+        self.stream.relay.popen.send_signal(signal.SIGSTOP)
+        try:
+            time.sleep(0.4)
+            self.stream.scene.part = bad
+            self.trigger(bad)
+            time.sleep(2 * CAMERA_DELAY_S)
+        finally:
+            self.stream.relay.popen.send_signal(signal.SIGCONT)
+        self.check(bad)
+        self.wait_for_cameras()
+
+
+def join(line, name, models):
+    node = Member(line.data_dir.parent, name, role="node", models=models, binary=PROGRAM)
+    node.join_token = line.command("token", "create")["token"]
+    return node
+
+
+def serves(line, name):
+    rows = [row.get("member") or {} for row in line.rpc("cluster.members").get("members", []) if row["name"] == name]
+    return any(model["state"] == "READY" for row in rows for model in row.get("models", []))
+
+
+def test_every_verdict_belongs_to_its_part_while_a_node_dies_and_the_camera_freezes(stream, models, tmp_path):
+    seed = random.randrange(2**32)
+    print("seed", seed)
+    defects = random.Random(seed)
+    parts = [Part(number, defects.random() < 0.4) for number in range(1, TRIGGERS // 2 + 1)]
+    third, port = len(parts) // 3, free_port()
+    with contextlib.ExitStack() as stack:
+        registers = stack.enter_context(PlcServer())
+        locked = {"url": stream.relay.url("locked"), "user": USER, "password_file": "camera.key"}
+        delay = f"{round(CAMERA_DELAY_S * 1000)}ms"
+        stations = [
+            station("server", stream.relay.url("open"), modbus_server(port), camera_delay=delay),
+            station("client", locked, modbus_client(registers.port), camera_delay=delay),
+        ]
+        line = stack.enter_context(Line(tmp_path, stations, role="gateway").secret("camera.key", PASSWORD))
+        first = stack.enter_context(join(line, "first", models))
+        line.wait_for_models(["reader"])
+        conveyor = Conveyor(line, stream, [stack.enter_context(Plc(at)) for at in [port, registers.port]])
+        conveyor.wait_for_cameras()
+
+        before = [conveyor.inspect(part) for part in parts[:third]]
+        stack.enter_context(join(line, "second", models))
+        line.wait_until(lambda: serves(line, "second"))
+        # The only node that has inferred so far dies with a part under way.
+        stream.show(parts[third])
+        conveyor.trigger(parts[third])
+        first.kill()
+        conveyor.check(parts[third])
+        between = [conveyor.inspect(part) for part in parts[third + 1 : 2 * third]]
+        conveyor.freeze(Part(0), Part(parts[2 * third].number, is_bad=True))
+        after = [conveyor.inspect(part) for part in parts[2 * third + 1 :]]
+
+        # Errors are safe, and a busy machine causes some. A station that gives nothing else is of no use.
+        errors = [result for result in conveyor.results if result.error]
+        print(len(conveyor.results), "triggers; errors:", errors)
+        assert all(sum(verdicts) > len(verdicts) / 2 for verdicts in [before, between, after]), errors
+        for name, results in [("server", conveyor.results[::2]), ("client", conveyor.results[1::2])]:
+            words = [result.verdict[0] for result in results]
+            counts = {"ok": words.count("OK"), "nok": words.count("NOK"), "errors": words.count("error")}
+            assert line.station(name)["counts"] == {"triggers": len(parts), "missed": 0, **counts}
+        running = line.wait_until(lambda: children(line))
+    wait_until(lambda: all(map(has_ended, running)))
+
+
+def children(member):
+    """The command lines of a member's child processes, by their directories in /proc."""
+    found = {}
+    for file in Path(f"/proc/{member.popen.pid}/task").glob("*/children"):
+        with contextlib.suppress(OSError):
+            found |= {Path("/proc", pid): Path("/proc", pid, "cmdline").read_text() for pid in file.read_text().split()}
+    return found
+
+
+def has_ended(process):
+    try:
+        return not (process / "cmdline").read_text()
+    except OSError:
+        return True
+
+
+def test_ffmpeg_shows_no_password_and_ends_when_its_member_is_killed(stream, models, tmp_path):
+    stations = [
+        station("right", stream.relay.url("locked", f"{USER}:{quote(PASSWORD)}@")),
+        station("wrong", stream.relay.url("locked", f"{USER}:{SECRET}-old@")),
+    ]
+    stream.show(Part(7, is_bad=True))
+    with Line(tmp_path, stations, models=models) as line:
+        assert line.inspect("right") == ("NOK", 508)
+        line.wait_for_problem("401")
+        running = line.wait_until(lambda: children(line))
+        shown = [running, line.rpc("stations.list"), line.trigger("wrong"), line.run("status"), line.run("config", "show")]
+        line.kill()
+    assert SECRET not in str(shown) + line.log_file.read_text()
+    wait_until(lambda: all(map(has_ended, running)))
