@@ -60,6 +60,10 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::UPSTREAMS_LIST, EVERYBODY),
     // It spends budget. A command on a member's machine has that member's identity.
     (method::UPSTREAMS_CHECK, &[Node, Gateway, Admin]),
+    (STATIONS_LIST, EVERYBODY),
+    (STATIONS_TRIGGER, EVERYBODY),
+    // The gateway that passes a request on has checked its caller.
+    (STATIONS_FORWARD, &[Node, Gateway]),
     // Signed, and nothing in it is secret: whoever is behind must be able to ask whoever it meets.
     (method::TRUST_GET, EVERYBODY),
     // An admin's certificate lasts a working day and is issued anew by a person.
@@ -72,6 +76,15 @@ pub const TABLE: &[(&str, &[Role])] = &[
 
 /// Notification that writes its text into the log of the member that gets it: marks in a test or a shift.
 pub const LOG: &str = "log";
+
+/// Lists the stations of the cluster.
+pub const STATIONS_LIST: &str = "stations.list";
+
+/// Triggers a station, on whichever member it runs.
+pub const STATIONS_TRIGGER: &str = "stations.trigger";
+
+/// Lists or triggers the stations of the member that gets it, and of no other.
+pub const STATIONS_FORWARD: &str = "stations.forward";
 
 /// Whether there is such a method at all.
 #[must_use]

@@ -64,6 +64,8 @@ enum Command {
     Members(commands::members::MembersArgs),
     /// Measure the round-trip time to members
     Ping(commands::ping::PingArgs),
+    /// List the stations, or trigger one
+    Stations(commands::stations::StationsArgs),
     /// Show upstreams, routes and budgets, or send test requests
     Upstreams(commands::upstreams::UpstreamsArgs),
     /// Create, list and revoke join tokens
@@ -211,6 +213,7 @@ impl Cli {
             Command::Torture(args) => commands::torture::run(args),
             Command::Bench(command) => command.run(),
             Command::Ping(args) => args.run(),
+            Command::Stations(args) => args.run(),
             Command::Upstreams(args) => args.run(),
             Command::Explain(args) => args.run(),
             Command::Completions(args) => args.run(Self::command()),

@@ -62,6 +62,8 @@ pub mod subject {
     pub const BUDGETS: &str = "budgets";
     /// A route cannot use one of its targets.
     pub const ROUTES: &str = "routes";
+    /// A station does not run, or its camera, PLC or model fails.
+    pub const STATIONS: &str = "stations";
 }
 
 /// One problem or warning of a cluster.
@@ -137,6 +139,9 @@ impl Roster {
         // Every member compares the versions, and reports the same difference.
         let mut compared = BTreeSet::new();
         found.retain(|one| one.about != subject::VERSIONS || compared.insert(one.model.clone()));
+        // And every member with a station's settings reports that it does not run.
+        let mut told = BTreeSet::new();
+        found.retain(|one| one.about != subject::STATIONS || told.insert(one.message.clone()));
         found
     }
 }
@@ -156,8 +161,8 @@ fn reported(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
         };
         found.extend(member.problems.iter().map(|(about, message)| named(about, message)));
         for own in &member.diagnostics {
-            let diagnostic = if own.about == subject::VERSIONS {
-                // It names the nodes that differ; who noticed it does not matter.
+            let diagnostic = if [subject::VERSIONS, subject::STATIONS].contains(&own.about.as_str()) {
+                // It names the nodes that differ, or the station; who noticed it does not matter.
                 ClusterDiagnostic::problem(&own.about, own.message.clone())
             } else {
                 named(&own.about, &own.message)

@@ -110,7 +110,9 @@ fn dispatched(call: &Call<'_>) -> Outcome {
         }
         Method::TokensCreate => drop(params.read::<Invite>()?),
         Method::UpstreamsCheck => drop(params.read::<CheckParams>()?),
+        Method::StationsTrigger => drop(params.read::<crate::stations::TriggerParams>()?),
         Method::ModelsList
+        | Method::StationsList
         | Method::UpstreamsList
         | Method::GatewayActivity
         | Method::GatewayWatch

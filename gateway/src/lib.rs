@@ -37,6 +37,6 @@ pub use lineside_gateway_core::{
     upstream, upstream_report,
 };
 pub use lineside_gateway_jobs::{Jobs, JobsConfig};
-pub use lineside_gateway_rpc::{quic::GatewayRpc, services::Services};
+pub use lineside_gateway_rpc::{quic::GatewayRpc, services::Services, stations};
 pub use origin::is_origin_pattern;
 pub use server::{GatewayError, GatewayServer};

@@ -30,7 +30,7 @@ use lineside_gateway_core::{
 use lineside_gateway_grpc as grpc;
 use lineside_gateway_jobs as jobs;
 use lineside_gateway_jobs::run::JobRun;
-use lineside_gateway_rpc::{methods, services::Shard, socket};
+use lineside_gateway_rpc::{methods, services::Shard, socket, stations};
 use lineside_wire::FaultCode;
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -365,6 +365,8 @@ async fn handle(
             let service = shard.job_service(ctx.caller);
             Box::pin(jobs::answer(&mut ctx, service, action, names_model.then_some(target))).await
         }
+        Endpoint::Stations => Box::pin(stations::answer_list(shard, &mut ctx)).await,
+        Endpoint::StationTrigger => Box::pin(stations::answer_trigger(shard, &mut ctx)).await,
         Endpoint::OpenApi => Ok(openapi::document()),
         Endpoint::Docs => Ok(openapi::page()),
         Endpoint::Page => web_ui::file(ctx.head),
@@ -387,6 +389,9 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
             let own = (shard.cluster.membership(), shard.cluster.trust());
             let mut others = shard.services.jobs().map(|jobs| jobs.metrics()).unwrap_or_default();
             metrics::register_upstreams(&mut others, crate::upstream_report::UpstreamReport::of(shard));
+            if let Some(stations) = shard.services.stations() {
+                stations.register_metrics(&mut others);
+            }
             let text = shard.shared.metrics.text((members, diagnostics), &models, tries, own, web, others);
             if metrics::wants_plain(&head.headers) {
                 HttpResponse::text(StatusCode::OK, metrics::PLAIN, metrics::plain(&text))

@@ -21,6 +21,7 @@
 //! | what it knows of the others, and tells them | `cluster` |
 //! | which RPC method is answered by whom | `rpc` |
 //! | what the gateway needs of this process: nodes, settings, readiness | `gateway` |
+//! | which stations run here, and how a gateway finds the others | `stations` |
 //! | the certificate authority, trust lists, renewals, HTTPS | `authority` |
 //!
 //! # What a defect ends
@@ -53,6 +54,7 @@ mod gateway;
 mod lifecycle;
 mod models;
 mod rpc;
+mod stations;
 
 use std::sync::Arc;
 

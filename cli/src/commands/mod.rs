@@ -21,6 +21,7 @@ pub(crate) mod ping;
 pub(crate) mod rollout;
 pub(crate) mod run;
 pub(crate) mod runtime;
+pub(crate) mod stations;
 pub(crate) mod status;
 pub(crate) mod token;
 pub(crate) mod torture;

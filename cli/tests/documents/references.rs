@@ -18,13 +18,14 @@ const UPDATE: &str = "UPDATE_REFERENCES";
 const END: &str = "<!-- end -->";
 
 /// The sections of the metrics page, with the prefixes of their metrics. The first match counts.
-const METRIC_GROUPS: [(&str, &str); 7] = [
+const METRIC_GROUPS: [(&str, &str); 8] = [
     ("requests", "http_ websocket rate_limited busy callers_ tls_ trace_"),
     ("failover", "infer_attempts failovers tries stalls hedges_ opinions_ ejections panic_"),
     ("inference", "infer_ model verdicts"),
     ("members", "degraded diagnostics member node_ clock_ gossip_ discovery_"),
     ("certificates", "certificate_ web_certificate_ trust_"),
     ("jobs", "jobs_ broker_"),
+    ("stations", "station_"),
     ("upstreams", "upstream_ route_"),
 ];
 
@@ -195,16 +196,17 @@ fn metrics_are_current() {
     check_page("docs/reference/metrics.md", "| Name | Type | Meaning |\n|---|---|---|\n", &blocks);
 }
 
-/// `/metrics` of a member that has a sample of every metric: it has a peer, HTTPS, a watched folder, a verdict, a route
-/// and a problem, because its NATS server never responds.
+/// `/metrics` of a member that has a sample of every metric: it has a peer, HTTPS, a watched folder, a verdict, a route,
+/// a station and a problem, because its NATS server never responds.
 fn all_metrics() -> String {
     let nats = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let nats_address = nats.local_addr().expect("it is bound");
     let mut shell = Shell::new("docs/reference/metrics.md");
     let settings = format!(
-        "gateway.tls = 'cluster'\njobs.nats = ['nats://{nats_address}']\n\
+        "member.name = 'press'\ngateway.tls = 'cluster'\njobs.nats = ['nats://{nats_address}']\n\
          [[brokers]]\nname = 'in'\nkind = 'folder'\nurl = '$HOME/in'\nmodel = 'add'\n\
          [[upstreams]]\nname = 'hq'\nurls = 'http://{nats_address}'\nprotocol = 'oip'\nrequests_per_day = 9\n\
+         [[stations]]\nname = 'eye'\nmember = 'press'\nmodel = 'add'\ncamera = 'http://{nats_address}'\n\
          [[routes]]\nmodel = 'add'\n[[routes.targets]]\nupstream = 'hq'\nwhen = ['full']"
     );
     shell.run(&format!("mkdir ~/in; echo \"{settings}\" > ~/all.toml"), None);
@@ -217,7 +219,7 @@ fn all_metrics() -> String {
     }
     shell.run(
         "curl -sf http://localhost:8080/metrics > ~/metrics
-         for late in clock_ahead diagnostics web_certificate jobs_copied broker_up; do
+         for late in clock_ahead diagnostics web_certificate jobs_copied broker_up station_camera_up; do
              grep -q ^lineside_$late ~/metrics
          done
          cat ~/metrics",

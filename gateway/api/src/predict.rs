@@ -18,8 +18,8 @@ use bytes::Bytes;
 use http::{HeaderMap, header};
 use lineside_gateway_core::{
     body::detached,
-    errors::{Rejection, excerpt},
-    inference::TaskRoute,
+    errors::{Rejection, excerpt, invalid},
+    inference::{Inference, InferenceError, TaskBody, TaskRoute},
     models::PredictKind,
     request_context::RequestContext,
     response::HttpResponse,
@@ -72,6 +72,29 @@ pub async fn answer(ctx: &mut RequestContext<'_>, target: &Target<'_>) -> Result
     }
     let body = call.run(inference, room, Output { only_verdict, keep_as }).await?;
     Ok(body.into_response(if only_verdict { "text/plain; charset=utf-8" } else { "application/json" }))
+}
+
+/// Runs a model on a station's image, and returns the JSON of `/predict`. `id` is that of the request in the log.
+///
+/// # Errors
+/// The model takes no images, or the call fails.
+pub async fn of_image(
+    inference: Inference<'_>,
+    id: &str,
+    name: &str,
+    image: Bytes,
+) -> Result<TaskBody, InferenceError> {
+    let model = inference.task_model(name, None, TaskRoute::Predict)?;
+    if model.kind.is_some_and(|kind| kind != PredictKind::Image) {
+        return Err(invalid(format!("the model {name} takes no images")).into());
+    }
+    let shared = inference.shared();
+    let keep_as = (shared.config().recent > 0).then(|| (id.to_owned(), format!("/v2/models/{name}/predict")));
+    // The camera bounds its images, and uploads that fill the gateway must not stop a line.
+    let room = shared.bodies.reserve(0)?;
+    let call = PredictCall::new(model, "", image, Parameters::new());
+    let call = call.map_err(|rejection| invalid(rejection.message()))?;
+    call.run(inference, room, Output { only_verdict: false, keep_as }).await
 }
 
 /// The part of a form that holds the input; its other parts are parameters.

@@ -10,6 +10,7 @@ mod models;
 mod ollama;
 mod operation;
 mod server;
+mod stations;
 
 use std::{borrow::Cow, sync::LazyLock};
 
@@ -39,6 +40,8 @@ pub enum Endpoint {
     OpenAiModel,
     Ollama(OllamaAction),
     Jobs(JobAction),
+    Stations,
+    StationTrigger,
     Rpc,
     RpcSocket,
     Models,
@@ -88,7 +91,7 @@ pub enum MemoryAction {
 pub fn operations() -> impl Iterator<Item = &'static Operation> {
     let of_work =
         infer::OPERATIONS.iter().chain(ollama::OPERATIONS).chain(jobs::OPERATIONS).chain(models::OPERATIONS);
-    of_work.chain(memory::OPERATIONS).chain(server::OPERATIONS)
+    of_work.chain(stations::OPERATIONS).chain(memory::OPERATIONS).chain(server::OPERATIONS)
 }
 
 /// The label of requests that no route takes.
@@ -103,6 +106,9 @@ pub const RPC_SOCKET: &str = "rpc_socket";
 
 /// What stands in place of a label for calls over QUIC, which the metrics of HTTP do not count.
 pub const QUIC: &str = "quic";
+
+/// What stands in place of a label for the inferences of stations.
+pub const STATION: &str = "station";
 
 /// Every label in metrics: a closed set, whatever paths are asked for.
 pub(crate) static LABELS: LazyLock<Vec<&str>> = LazyLock::new(|| {
@@ -217,6 +223,11 @@ pub fn region_of(path: &str) -> Option<Cow<'_, str>> {
     parts.next().map(decoded)
 }
 
+/// The station that a path names.
+pub fn station_of(path: &str) -> Option<Cow<'_, str>> {
+    path.strip_prefix("/v1/stations/")?.split('/').next().map(decoded)
+}
+
 /// The model of a path that the first protocol of KServe and TensorFlow Serving has for its inferences.
 fn of_first_protocol(path: &str) -> Option<&str> {
     let model = path.strip_prefix("/v1/models/")?.strip_suffix(":predict")?;
@@ -293,6 +304,7 @@ mod tests {
                     .replace("{owner}", "plant")
                     .replace("{id}", "4711")
                     .replace("{region}", "input")
+                    .replace("{station}", "press")
                     .replace("{file}", "main.js");
                 assert!(!path.contains('{'), "{template} has a parameter that nobody reads");
                 let methods = [Method::GET, Method::POST, Method::PUT, Method::DELETE];

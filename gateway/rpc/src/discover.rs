@@ -1,6 +1,7 @@
 //! What the gateway says of its methods: an OpenRPC document, made out of the table of methods and the table of faults.
 
 mod schemas;
+mod stations;
 
 use std::sync::LazyLock;
 
@@ -8,6 +9,7 @@ use lineside_wire::FaultCode;
 use serde_json::{Map, Value, json};
 
 use crate::methods::table::{Param, Row, TABLE, Wire};
+pub use stations::station_schemas;
 
 /// The version of OpenRPC that the document is written in.
 const OPENRPC: &str = "1.3.2";

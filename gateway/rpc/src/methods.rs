@@ -15,7 +15,6 @@ use lineside_gateway_core::{
     auth::{Caller, Permission},
     cluster::{Change, Invitation, Order},
     errors::known_so_far,
-    gateway::Gateway,
     inference::TaskRoute,
     models,
     recent::{KeptImage, Record},
@@ -33,7 +32,11 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
-use crate::{feed, services::Shard};
+use crate::{
+    feed,
+    services::Shard,
+    stations::{self, StationList, TriggerParams},
+};
 use table::{Method, Row};
 
 pub use json::answer;
@@ -90,6 +93,8 @@ pub enum Work {
     Change(Change, ChangeParams),
     Statistics(StatisticsParams),
     CheckUpstreams(CheckParams),
+    ListStations,
+    TriggerStation(TriggerParams),
 }
 
 /// A result, in the form that it has on every wire.
@@ -107,6 +112,8 @@ pub enum RpcResult {
     Activity(ActivityResult),
     Upstreams(UpstreamReport),
     Checks(CheckResult),
+    Stations(StationList),
+    Inspection(serde_json::Value),
     Requests(RequestsResult),
     Kept(KeptRequest),
     Invitation(Invitation),
@@ -179,6 +186,8 @@ impl RpcResult {
             }
             // The caller may know of all models.
             Self::Upstreams(_) | Self::Checks(_) => {}
+            // Made for this caller.
+            Self::Stations(_) | Self::Inspection(_) => {}
             // Of one model, which was checked when the call was read, or without any model's name.
             Self::Model(_)
             | Self::Status(_)
@@ -236,6 +245,8 @@ pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -
             upstreams::may_check(caller)?;
             return Ok(RpcCall::Work(Work::CheckUpstreams(params.read()?)));
         }
+        Method::StationsList => (RpcCall::Work(Work::ListStations), None),
+        Method::StationsTrigger => (RpcCall::Work(Work::TriggerStation(params.read()?)), None),
         Method::RequestsList => {
             let After { after } = params.read()?;
             (RpcCall::Query(Query::Requests(after)), None)
@@ -284,11 +295,12 @@ pub(crate) fn answer_query(shard: &Shard, query: &Query) -> RpcResult {
     }
 }
 
-/// Asks the nodes, or the upstreams.
+/// Asks the nodes, the upstreams or the stations.
 ///
 /// # Errors
 /// The cluster refuses it, cannot, or does not in time; or there is no such model.
-pub async fn work(gateway: &Gateway, work: Work, deadline: Instant) -> Result<RpcResult, Fault> {
+pub async fn work(shard: &Shard, caller: &Caller, work: Work, deadline: Instant) -> Result<RpcResult, Fault> {
+    let gateway = &*shard.gateway;
     let cluster = &*gateway.cluster;
     match work {
         Work::ModelsGet(ModelParams { model, version }) => {
@@ -312,6 +324,10 @@ pub async fn work(gateway: &Gateway, work: Work, deadline: Instant) -> Result<Rp
         Work::CheckUpstreams(params) => {
             upstreams::check(gateway, params, deadline).await.map(RpcResult::Checks)
         }
+        Work::ListStations => Ok(RpcResult::Stations(stations::list(shard, caller, deadline).await)),
+        Work::TriggerStation(params) => {
+            stations::trigger(shard, caller, params).await.map(RpcResult::Inspection)
+        }
     }
 }
 
@@ -321,9 +337,12 @@ impl Work {
         match self {
             Self::Change(..) => shared.change_deadline(arrived, timeout),
             Self::CheckUpstreams(_) => shared.deadline(arrived, shorter(timeout, Some(CHECK_TIMEOUT))),
-            Self::ModelsGet(_) | Self::Statistics(_) | Self::Order(..) | Self::Invite(..) => {
-                shared.deadline(arrived, timeout)
-            }
+            Self::ModelsGet(_)
+            | Self::Statistics(_)
+            | Self::Order(..)
+            | Self::Invite(..)
+            | Self::ListStations
+            | Self::TriggerStation(_) => shared.deadline(arrived, timeout),
         }
     }
 }

@@ -3,8 +3,9 @@
 use std::{net::Ipv4Addr, sync::Arc};
 
 use bytes::Bytes;
+use lineside_gateway_api::predict;
 use lineside_gateway_core::{
-    auth::{Caller, Cost},
+    auth::{Caller, Cost, Who},
     cluster::Cluster,
     errors::invalid,
     headers::{AFFINITY_BYTES_MAX, new_request_id},
@@ -16,11 +17,13 @@ use lineside_gateway_core::{
 };
 use lineside_gateway_jobs as jobs;
 use lineside_gateway_jobs::rpc::JobCall;
+use lineside_jobs::Owner;
 use lineside_mesh::{Incoming, NotSent, Served, Service};
 use lineside_wire::{
     Empty, Fault, FaultCode, GenerateParams, InferParams, ModelName, PayloadBuilder, decode_part, method,
 };
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -34,6 +37,7 @@ use crate::{
 
 /// Serves the gateway's methods to peers. Anything else is refused as unknown: what a member serves beside them, such as
 /// `cluster.watch`, its own service takes out first.
+#[derive(Clone)]
 pub struct GatewayRpc {
     shard: Arc<Shard>,
 }
@@ -63,6 +67,36 @@ impl GatewayRpc {
     /// Returns the current state of the gateway's upstreams and routes.
     pub fn upstreams(&self) -> UpstreamReport {
         UpstreamReport::of(&self.shard)
+    }
+
+    /// Runs a model on the image of a station of this process, and returns the JSON of `/predict`.
+    ///
+    /// Neither rate limits nor `in_flight_max` apply: a station has one inference at a time, and clients must not starve it.
+    ///
+    /// # Errors
+    /// The model takes no images, or the call fails.
+    pub async fn inspect(
+        &self,
+        station: &str,
+        model: &str,
+        image: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes, Fault> {
+        let (shard, now) = (&self.shard, Instant::now());
+        let id = format!("{station}/{}", new_request_id().to_str().unwrap_or_default());
+        let mut logged = LoggedRequest::new(id.clone(), route::STATION, now);
+        logged.is_for(model);
+        let caller = Caller::internal(Who::Internal { owner: Owner::Anybody, is_operator: false });
+        let timeout = deadline.saturating_duration_since(now);
+        let envelope = Envelope { has_permit: true, ..Envelope::new(now, Some(timeout)) };
+        match predict::of_image(Inference::new(&shard.gateway, &caller, envelope), &id, model, image).await {
+            Ok(body) => {
+                logged.flight = Some(body.flight);
+                logged.end_as(&shard.shared, Ok(()));
+                Ok(body.bytes.into())
+            }
+            Err(error) => Err(failed(shard, logged, error)),
+        }
     }
 
     /// Answers for the jobs that are kept here.
@@ -149,17 +183,17 @@ impl GatewayRpc {
         }))
     }
 
-    fn work(&self, call: Incoming, caller: &Caller, work: Work) -> Served {
-        let gateway = Arc::clone(&self.shard.gateway);
+    fn work(&self, call: Incoming, caller: Caller, work: Work) -> Served {
+        let shard = Arc::clone(&self.shard);
         let client = caller.charged;
         Served::Later(Box::pin(async move {
-            let _permit = match gateway.shared.enter(client) {
+            let _permit = match shard.shared.enter(client) {
                 Ok(place) => place,
                 Err(fault) => return call.reply.fail(&fault, None),
             };
             let left = call.deadline.map(|deadline| deadline - call.arrived);
-            let deadline = work.deadline(&gateway.shared, call.arrived, left);
-            finish(call, methods::work(&gateway, work, deadline).await);
+            let deadline = work.deadline(&shard.shared, call.arrived, left);
+            finish(call, methods::work(&shard, &caller, work, deadline).await);
         }))
     }
 
@@ -220,7 +254,7 @@ impl Service for GatewayRpc {
         });
         let outcome = match asked {
             Ok((RpcCall::Query(query), ..)) => Ok(methods::answer_query(&self.shard, &query)),
-            Ok((RpcCall::Work(work), _, caller)) => return self.work(call, &caller, work),
+            Ok((RpcCall::Work(work), _, caller)) => return self.work(call, caller, work),
             Ok((RpcCall::Jobs(request), _, caller)) => return self.jobs(call, &caller, request),
             Ok((RpcCall::Ready(given), ..)) => Ok(*given),
             Ok((RpcCall::Infer, _, caller)) => return self.infer(call, caller),

@@ -1,21 +1,23 @@
-//! The services that lie above the core: jobs, and the feed of the web UI.
+//! The services that lie above the core: jobs, stations, and the feed of the web UI.
 
 use std::{
     ops::Deref,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use lineside_gateway_core::{auth::Caller, cluster::Cluster, gateway::Gateway, shared::Shared};
 use lineside_gateway_jobs::{JobService, Jobs};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::feed::Feed;
+use crate::{feed::Feed, stations::StationBackend};
 
 /// Everything that the shards of one gateway have in common.
 pub struct Services {
     /// Settings, keys, limits and counters.
     pub shared: Arc<Shared>,
     jobs: OnceLock<Arc<Jobs>>,
+    /// Weak, because stations call this gateway.
+    stations: OnceLock<Weak<dyn StationBackend>>,
     pub feed: Feed,
 }
 
@@ -23,7 +25,7 @@ impl Services {
     /// Creates the services of a gateway that accepts no jobs yet.
     #[must_use]
     pub fn new(shared: Arc<Shared>) -> Arc<Self> {
-        Arc::new(Self { shared, jobs: OnceLock::new(), feed: Feed::default() })
+        Arc::new(Self { shared, jobs: OnceLock::new(), stations: OnceLock::new(), feed: Feed::default() })
     }
 
     /// Has the gateway accept jobs. Call it before the server starts; a second call changes nothing.
@@ -35,6 +37,17 @@ impl Services {
     /// Returns the jobs of this gateway, if it accepts any.
     pub fn jobs(&self) -> Option<&Arc<Jobs>> {
         self.jobs.get()
+    }
+
+    /// Has the gateway serve stations, for as long as somebody else holds them. A second call changes nothing.
+    pub fn set_stations(&self, stations: &Arc<impl StationBackend + 'static>) {
+        let stations: Weak<_> = Arc::downgrade(stations);
+        let _the_first_stays = self.stations.set(stations);
+    }
+
+    /// Returns the stations of the cluster, if this gateway serves any.
+    pub fn stations(&self) -> Option<Arc<dyn StationBackend>> {
+        self.stations.get()?.upgrade()
     }
 }
 

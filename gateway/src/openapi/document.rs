@@ -13,12 +13,13 @@ const ABOUT: &str = "Lineside serves ONNX models on the machines beside a produc
                      `grpc.health.v1` and reflection.";
 
 /// The groups of operations, with their words.
-pub(super) const TAGS: [(&str, &str); 8] = [
+pub(super) const TAGS: [(&str, &str); 9] = [
     (
         "Inference",
         "Run a model: the Open Inference Protocol v2 with Triton's extensions; images, texts and tables; reranking.",
     ),
     ("Jobs", "Asynchronous requests, in the format of Replicate's predictions."),
+    ("Stations", "From a trigger to a verdict: a camera, a model and a deadline."),
     ("Models", "Model lists, metadata and statistics."),
     ("Repository", "Load and unload models on every node that has them."),
     ("Ollama", "The part of Ollama's API that language models and embeddings need."),
@@ -165,6 +166,7 @@ fn component_of(parameter: &str) -> &'static str {
         "owner" => "Owner",
         "id" => "JobId",
         "region" => "Region",
+        "station" => "Station",
         "file" => "PageFile",
         _ => unreachable!("the table's paths have no other parameter, as a test makes sure"),
     }
@@ -181,6 +183,7 @@ fn parameters() -> Value {
         "Owner": parameter("path", "owner", text(), "Any name: there is one owner."),
         "JobId": parameter("path", "id", text(), "The id of a job."),
         "Region": parameter("path", "region", text(), "The client's name for a shared memory region."),
+        "Station": parameter("path", "station", text(), "The station's name."),
         "PageFile": parameter("path", "file", text(), "The name of a file of the web UI."),
         "Prefer": parameter("header", "Prefer", text(), "`respond-async` submits the request as a job; \
             `wait=5` waits up to 5 seconds for it to finish."),

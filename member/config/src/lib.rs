@@ -2,7 +2,7 @@
 //!
 //! Every setting is one row of `keys::KEYS`, which knows its name, what is allowed and what it means. The sample
 //! file, `config show`, the messages about mistakes and the test of the documentation all come from that table. Arrays of
-//! tables (`brokers`, `upstreams`, `routes`) have rows of their own, which `tables` reads.
+//! tables (`brokers`, `upstreams`, `routes`, `stations`) have rows of their own, which `tables` reads.
 
 #![expect(missing_docs, reason = "some items are public for `lineside-member` only")]
 
@@ -17,6 +17,7 @@ pub mod revisions;
 mod routes;
 mod setting;
 mod show;
+mod stations;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ use std::{
 use lineside_brokers::BrokerConfig;
 use lineside_certs::Lifetimes;
 use lineside_discovery::Pace;
+use lineside_station::StationConfig;
 
 pub use lineside_gateway::{GatewayConfig, JobsConfig, Tls};
 pub use lineside_jobs::EngineSecret;
@@ -67,6 +69,8 @@ pub struct Config {
     pub jobs: JobsConfig,
     /// `[[brokers]]`: where requests come from beside HTTP.
     pub brokers: Vec<BrokerConfig>,
+    /// `[[stations]]`: those of this member, and perhaps of others.
+    pub stations: Vec<StationConfig>,
     /// `[certs]`: how it issues certificates, where the authority's key is.
     pub certs: Certs,
     /// `[log]`: what it says of itself.

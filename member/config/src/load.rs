@@ -11,6 +11,7 @@ use std::{
 use lineside_brokers::BrokerConfig;
 use lineside_disk::text;
 use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
+use lineside_station::StationConfig;
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
@@ -23,6 +24,7 @@ use super::{
     merge::is_merged,
     pushed::PushedSettings,
     setting::{Raw, Setting as _},
+    stations,
     tables::{self, Item, Reader, SECTIONS, Table},
     upstreams::resolve_files,
 };
@@ -310,7 +312,7 @@ impl Loading {
             }
         };
         for (section, entries) in table {
-            let Self { config: Config { brokers, gateway, .. }, origins, mistakes } = self;
+            let Self { config: Config { brokers, gateway, stations, .. }, origins, mistakes } = self;
             let reader = &mut Reader { place: &place, origins, mistakes };
             let name: &str = section.get_ref();
             match name {
@@ -318,6 +320,7 @@ impl Loading {
                 UpstreamConfig::SECTION => {
                     layer.read(&mut gateway.routing.upstreams, &entries, &text, reader);
                 }
+                StationConfig::SECTION => layer.read(stations, &entries, &text, reader),
                 RouteConfig::SECTION => layer.read(&mut gateway.routing.routes, &entries, &text, reader),
                 _ => {
                     self.keys(name, place(section.span()), &entries, &place);
@@ -345,13 +348,17 @@ impl Loading {
         }
     }
 
-    /// Locates the files of the upstreams. Those from the file `pushed` are confined to the directory of secrets.
+    /// Locates the files of upstreams and cameras. Those from the file `pushed` are confined to the directory of secrets.
     fn resolve_files(&mut self, data_dir: &Path, pushed: Option<&Path>) {
         let is_pushed =
             |origin: &&Origin| matches!(origin, Origin::File { file, .. } if Some(&**file) == pushed);
         for upstream in &mut self.config.gateway.routing.upstreams {
             let pushed_at = self.origins.get(&tables::path(upstream)).filter(is_pushed);
             self.mistakes.extend(resolve_files(upstream, data_dir, pushed_at));
+        }
+        for station in &mut self.config.stations {
+            let pushed_at = self.origins.get(&tables::path(station)).filter(is_pushed);
+            self.mistakes.extend(stations::confine(station, data_dir, pushed_at));
         }
     }
 

@@ -27,8 +27,8 @@ impl ChangedKeys {
                 let section = key.split('.').next().unwrap_or_default();
                 let is_of_gateway = ["gateway", "jobs"].contains(&section)
                     || SECTIONS.iter().any(|(name, _)| *name == section);
-                // Any member can keep copies of the gateways' jobs.
-                key.starts_with("jobs.engine") || !is_of_gateway
+                // Any member can keep copies of the gateways' jobs, and reports stations that do not run.
+                key.starts_with("jobs.engine") || section == "stations" || !is_of_gateway
             });
         }
     }
@@ -43,6 +43,7 @@ pub fn changed_keys(old: &Config, new: &Config) -> ChangedKeys {
     if old.brokers != new.brokers {
         changed.later.push(BrokerConfig::SECTION.to_owned());
     }
+    changed.live.extend(changed_tables(&old.stations, &new.stations));
     let (old, new) = (&old.gateway.routing, &new.gateway.routing);
     changed.live.extend(changed_tables(&old.upstreams, &new.upstreams));
     changed.live.extend(changed_tables(&old.routes, &new.routes));
@@ -104,6 +105,7 @@ impl Config {
     pub fn take_live(&mut self, new: &Self) {
         KEYS.iter().filter_map(|key| key.take).for_each(|take| take(self, new));
         self.gateway.routing.clone_from(&new.gateway.routing);
+        self.stations.clone_from(&new.stations);
     }
 }
 

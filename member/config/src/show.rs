@@ -4,12 +4,14 @@ use std::fmt::Write as _;
 
 use lineside_brokers::BrokerConfig;
 use lineside_gateway::upstream::config::{RouteConfig, RoutingConfig, TargetConfig, UpstreamConfig};
+use lineside_station::StationConfig;
 
 use super::{
     Config,
     keys::KEYS,
     load::{LoadedConfig, Origin},
     routes::TARGETS,
+    stations::{TRIGGER, TriggerTable},
     tables::{Table, path},
 };
 
@@ -84,6 +86,13 @@ fn write_tables(text: &mut String, loaded: &LoadedConfig, style: Style) {
         write_table(text, route, origin(path(route)));
         route.targets.iter().for_each(|target| write_table(text, target, None));
     }
+    for station in &loaded.config.stations {
+        write_table(text, station, origin(path(station)));
+        let _ = writeln!(text, "\n[{}]", TriggerTable::SECTION);
+        for (key, value) in TriggerTable::values(&station.trigger) {
+            let _ = writeln!(text, "{key} = {value}");
+        }
+    }
     if style == Style::Comments {
         if brokers.is_empty() {
             write_sample::<BrokerConfig>(text);
@@ -94,6 +103,10 @@ fn write_tables(text: &mut String, loaded: &LoadedConfig, style: Style) {
         if routes.is_empty() {
             write_sample::<RouteConfig>(text);
             write_sample::<TargetConfig>(text);
+        }
+        if loaded.config.stations.is_empty() {
+            write_sample::<StationConfig>(text);
+            write_sample::<TriggerTable>(text);
         }
     }
 }
@@ -111,7 +124,8 @@ fn write_table<T: Table>(text: &mut String, table: &T, origin: Option<&Origin>) 
 
 /// Writes the keys of a kind of table as comments.
 fn write_sample<T: Table>(text: &mut String) {
-    let _ = writeln!(text, "# {} These are the keys:\n# [[{}]]", T::ABOUT, T::SECTION);
+    let header = if T::COUNT_MAX == 1 { T::SECTION.to_owned() } else { format!("[{}]", T::SECTION) };
+    let _ = writeln!(text, "# {} These are the keys:\n# [{header}]", T::ABOUT);
     for key in T::KEYS {
         for about in key.about.lines().map(str::trim_start) {
             let _ = writeln!(text, "# {about}");
@@ -142,10 +156,18 @@ pub fn show_json(loaded: &LoadedConfig) -> serde_json::Value {
         json[TARGETS] = route.targets.iter().map(table_json).collect();
         json
     };
-    let arrays: [(&str, Vec<_>); 3] = [
+    let station = |station: &StationConfig| {
+        let mut json = table_json(station);
+        json[TRIGGER] = TriggerTable::values(&station.trigger)
+            .map(|(key, value)| (key, serde_json::json!(value)))
+            .collect();
+        json
+    };
+    let arrays: [(&str, Vec<_>); 4] = [
         (BrokerConfig::SECTION, loaded.config.brokers.iter().map(table_json).collect()),
         (UpstreamConfig::SECTION, upstreams.iter().map(table_json).collect()),
         (RouteConfig::SECTION, routes.iter().map(route).collect()),
+        (StationConfig::SECTION, loaded.config.stations.iter().map(station).collect()),
     ];
     for (section, tables) in arrays.into_iter().filter(|(_, tables)| !tables.is_empty()) {
         sections.insert(section.to_owned(), serde_json::Value::Array(tables));

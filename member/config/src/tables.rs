@@ -4,6 +4,7 @@ use std::{borrow::Cow, collections::BTreeMap, ops::Range};
 
 use lineside_brokers::BrokerConfig;
 use lineside_gateway::upstream::config::{RouteConfig, UpstreamConfig};
+use lineside_station::StationConfig;
 use toml::{Spanned, de::DeValue};
 
 use super::{
@@ -13,14 +14,18 @@ use super::{
 };
 
 /// The top-level arrays of tables, each with the key that identifies a table.
-pub(super) const SECTIONS: [(&str, &str); 3] =
-    [section::<BrokerConfig>(), section::<UpstreamConfig>(), section::<RouteConfig>()];
+pub(super) const SECTIONS: [(&str, &str); 4] = [
+    section::<BrokerConfig>(),
+    section::<UpstreamConfig>(),
+    section::<RouteConfig>(),
+    section::<StationConfig>(),
+];
 
 /// The key of a pushed table that removes the table of the same name.
 pub(super) const REMOVE: &str = "remove";
 
 /// Keys whose rejected value is not quoted: it may hold a credential, and mistakes are logged.
-const UNQUOTED: [&str; 3] = ["urls", "proxy", "key_file"];
+const UNQUOTED: [&str; 6] = ["urls", "proxy", "key_file", "camera", "camera_command", "camera_password_file"];
 
 /// Names under which other products take a credential itself.
 const INLINE_CREDENTIALS: [&str; 4] = ["key", "api_key", "token", "password"];
@@ -214,7 +219,7 @@ impl Reader<'_> {
         });
     }
 
-    fn conflict<T: Table>(&mut self, span: Range<usize>, (why, remedy): Problem) {
+    pub(super) fn conflict<T: Table>(&mut self, span: Range<usize>, (why, remedy): Problem) {
         self.mistakes.push(Mistake::Conflict { place: (self.place)(span), key: T::SECTION, why, remedy });
     }
 }

@@ -1,6 +1,7 @@
 //! Stories of settings: where they come from, what is refused, and that the samples load.
 
 mod routing;
+mod stations;
 
 use std::{path::Path, time::Duration};
 

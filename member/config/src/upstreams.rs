@@ -140,11 +140,22 @@ pub(super) fn resolve_files(
     data_dir: &Path,
     pushed_at: Option<&Origin>,
 ) -> Vec<Mistake> {
+    let UpstreamConfig { name, key_file, ca_file, .. } = upstream;
+    let files = [("upstreams.key_file", key_file), ("upstreams.ca_file", ca_file)];
+    resolve_secrets(&format!("upstream {name}"), files, data_dir, pushed_at)
+}
+
+/// As [`resolve_files`], for the files of any table, by their keys. `table` names it in messages.
+pub(super) fn resolve_secrets(
+    table: &str,
+    files: [(&'static str, &mut Option<PathBuf>); 2],
+    data_dir: &Path,
+    pushed_at: Option<&Origin>,
+) -> Vec<Mistake> {
     let secrets = data_dir.join(SECRETS_DIRECTORY);
     let secrets = std::path::absolute(&secrets).unwrap_or(secrets);
-    let UpstreamConfig { name, key_file, ca_file, .. } = upstream;
     let mut mistakes = Vec::new();
-    for (key, file) in [("upstreams.key_file", key_file), ("upstreams.ca_file", ca_file)] {
+    for (key, file) in files {
         let Some(file) = file else { continue };
         // Otherwise a push could have any file of this machine sent to a server as its key.
         if let Some(place) = pushed_at.filter(|_| !is_within(&secrets, file)) {
@@ -152,7 +163,7 @@ pub(super) fn resolve_files(
                 place: place.clone(),
                 key,
                 why: format!(
-                    "the pushed upstream {name} may name only files in {}, by a relative path without `..` or a \
+                    "the pushed {table} may name only files in {}, by a relative path without `..` or a \
                      link that leads out",
                     secrets.display()
                 ),

@@ -24,6 +24,7 @@ use crate::{
     gateway::budgets,
     gateway::cluster_limits::ClusterLimits,
     models::{Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, rollouts},
+    stations::{Directory, Driver},
 };
 
 impl RunningMember {
@@ -109,6 +110,24 @@ impl RunningMember {
     pub(super) fn share_budgets(&mut self) {
         let Some(own) = self.service.budgets.get().cloned() else { return };
         self.background.spawn(budgets::run(own, Arc::clone(&self.cluster_state), self.mesh.clone()));
+    }
+
+    /// Runs the stations of this member, and lets its gateway find those of the others.
+    pub(super) fn run_stations(&mut self) {
+        let (local, cluster_state) = (Arc::clone(&self.local), Arc::clone(&self.cluster_state));
+        let directory = Directory::new(local, cluster_state, self.settings.clone(), self.mesh.clone());
+        drop(self.service.stations.set(Arc::downgrade(&directory)));
+        if let Some(services) = &self.services {
+            services.set_stations(&directory);
+        }
+        let gateway = self.service.gateway.get().cloned();
+        let driver = Driver { directory, discovery: self.discovery.clone(), gateway };
+        let closing = self.closing.clone();
+        // Waited for like the gateway, so that the PLCs hear of the end.
+        self.gateway.spawn(async move {
+            Box::pin(driver.run(closing)).await;
+            Ok(())
+        });
     }
 
     /// Tells people and programs how this member is: its problems, its address, and keep-alives to systemd.

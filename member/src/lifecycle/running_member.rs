@@ -28,7 +28,7 @@ pub(crate) struct RunningMember {
     pub(crate) services: Option<Arc<Services>>,
     /// Ends the gateway.
     pub(crate) closing: CancellationToken,
-    /// The gateway, until it has closed.
+    /// The gateway and the stations, until they have closed.
     pub(crate) gateway: JoinSet<Result<(), GatewayError>>,
     /// What runs beside the calls; each task names what it needed when it ends, which it never should.
     pub(crate) background: JoinSet<&'static str>,

@@ -157,6 +157,7 @@ fn assemble(
     }
     running.copy_jobs();
     running.share_budgets();
+    running.run_stations();
     running.report(config, (problem, sharing), http, addresses.clone());
     let reloader = base.into_reloader(&running);
     running.take_orders(config, orders, reloader, reloads);

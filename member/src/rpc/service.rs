@@ -10,7 +10,7 @@
 //! a gateway by itself may be among those that are asked.
 //!
 //! What begins with `jobs.` is the gateway's for every caller: jobs are kept there. So are `gateway.activity` and
-//! `upstreams.*`.
+//! `upstreams.*`, `stations.list` and `stations.trigger`; `stations.forward` is about the stations of this member.
 //! `jobs.engine.connect` alone is the member's, which may keep copies of jobs without a gateway.
 //!
 //! `ping`, `member.state`, `trust.get`, `log`, `cluster.watch`, `models.rollout` and the methods by which models are copied are
@@ -19,7 +19,7 @@
 //! operators' orders (`cordon`), and so is `member.settings` (`pushed_settings`), whose step `list` members call, too. They are
 //! never forwarded.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::future::BoxFuture;
 use lineside_certs::{Credentials, roles};
@@ -40,6 +40,7 @@ use crate::{
     gateway::budgets,
     lifecycle::{cordon::OperatorRpc, pushed_settings::SettingsRpc},
     models::PieceServer,
+    stations::{self, Directory},
 };
 
 /// Methods about jobs begin so.
@@ -67,6 +68,8 @@ pub(crate) struct MemberService {
     pub(crate) gateway: OnceLock<GatewayRpc>,
     /// Set once discovery runs; the listening mesh exists a moment before.
     pub(crate) cluster_state: OnceLock<Arc<ClusterState>>,
+    /// Set once discovery runs. Weak, because it holds the mesh, which holds this.
+    pub(crate) stations: OnceLock<Weak<Directory>>,
     /// Calls that the gateway works on: waited for at the end.
     pub(crate) calls: TaskTracker,
 }
@@ -119,10 +122,15 @@ impl Service for MemberService {
             },
             method::GATEWAY_USAGE => crate::gateway::cluster_limits::serve(self.gateway.get(), call),
             method::MODELS_ROLLOUT | method::TOKENIZE => self.by_own_node(call),
-            method::GATEWAY_ACTIVITY | method::UPSTREAMS_LIST | method::UPSTREAMS_CHECK => match self
-                .gateway
-                .get()
-            {
+            roles::STATIONS_FORWARD => match self.stations.get().and_then(Weak::upgrade) {
+                Some(directory) => stations::serve(directory, call),
+                None => refuse(call, &starting()),
+            },
+            method::GATEWAY_ACTIVITY
+            | method::UPSTREAMS_LIST
+            | method::UPSTREAMS_CHECK
+            | roles::STATIONS_LIST
+            | roles::STATIONS_TRIGGER => match self.gateway.get() {
                 Some(gateway) => self.by_gateway(gateway, call),
                 None => refuse(call, &Fault::new(FaultCode::MethodNotFound, "this member has no gateway")),
             },
@@ -171,6 +179,7 @@ impl MemberService {
             budgets: OnceLock::new(),
             gateway,
             cluster_state,
+            stations: OnceLock::new(),
             calls: TaskTracker::new(),
         }
     }

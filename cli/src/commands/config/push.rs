@@ -96,7 +96,7 @@ impl PushArgs {
             Failure::new(Exit::Config, what, error, "name an existing, readable text file")
         };
         let bytes = std::fs::read(&file).map_err(|error| unreadable(error.to_string()))?;
-        load_file(&file, &bytes)?;
+        load_file(&file, &bytes)?.check_pushable()?;
         let text = lineside_disk::text::read(bytes).map_err(|error| unreadable(error.to_string()))?;
         let text = if replace { [REPLACES_ALL, &text].concat() } else { text };
         let ready = connect.ready()?;

@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 /// All of them, by the names that the table of methods uses.
 pub(super) fn all() -> Value {
     let mut all = values();
-    for more in [tensors(), texts(), tasks(), models(), statistics(), cluster(), gateway(), upstreams()] {
+    let topics = [tensors(), texts(), tasks(), models(), statistics(), cluster(), gateway(), upstreams()];
+    for more in topics.into_iter().chain([super::station_schemas()]) {
         let (Value::Object(all), Value::Object(more)) = (&mut all, more) else {
             unreachable!("both are objects");
         };

@@ -201,7 +201,7 @@ impl RpcContext<'_> {
             RpcCall::Query(query) => answer_query(self.shard, &query),
             RpcCall::Work(asked) => {
                 let deadline = asked.deadline(shared, self.arrived, self.timeout);
-                work(self.shard, asked, deadline).await?
+                work(self.shard, self.caller, asked, deadline).await?
             }
             RpcCall::Jobs(request) => {
                 RpcResult::Jobs(request.call(&self.shard.job_service(self.caller)).await?)

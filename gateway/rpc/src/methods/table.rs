@@ -1,5 +1,6 @@
 //! The methods of the gateway, on every wire: one row each.
 
+use lineside_certs::roles;
 use lineside_gateway_core::{auth::Permission, cluster::Order, inference::TaskRoute};
 use lineside_gateway_jobs::rpc::JobMethod;
 use lineside_wire::{Fault, FaultCode, gateway_method, method};
@@ -37,6 +38,8 @@ pub enum Method {
     GatewayWatch,
     UpstreamsList,
     UpstreamsCheck,
+    StationsList,
+    StationsTrigger,
     RequestsList,
     RequestsGet,
     /// Over QUIC the member itself takes orders, from administrators.
@@ -443,6 +446,25 @@ pub(crate) const TABLE: &[Row] = &[
         "CheckResult",
         "Sends a test request to each target of this gateway's routes; it counts against budgets.",
     ),
+    row(
+        Method::StationsList,
+        roles::STATIONS_LIST,
+        Some(Permission::Statistics),
+        &[],
+        "Stations",
+        "Lists the stations of the cluster, with their states, counts and problems.",
+    ),
+    row(
+        Method::StationsTrigger,
+        roles::STATIONS_TRIGGER,
+        Some(Permission::Infer),
+        &[
+            needed("station", "Text", "The station's name."),
+            optional("part", "PartNumber", "Returned in the result."),
+        ],
+        "Inspection",
+        "Has a station inspect a part, and returns the result. It is never retried.",
+    ),
     Row {
         wires: JSON,
         ..row(
@@ -529,7 +551,7 @@ mod tests {
     use std::{sync::Arc, time::SystemTime};
 
     use http::HeaderMap;
-    use lineside_certs::{PeerIdentity, roles};
+    use lineside_certs::PeerIdentity;
     use lineside_wire::Role;
 
     use super::*;

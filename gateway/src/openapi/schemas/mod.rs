@@ -13,6 +13,7 @@ mod predict;
 mod repository;
 mod rerank;
 mod responses;
+mod stations;
 mod statistics;
 mod texts;
 mod tokenize;
@@ -78,6 +79,7 @@ pub(super) fn schemas() -> Map<String, Value> {
         repository::schemas(),
         rerank::schemas(),
         responses::schemas(),
+        stations::schemas(),
         statistics::schemas(),
         texts::schemas(),
         tokenize::schemas(),

@@ -1,0 +1,204 @@
+//! `lineside stations`: lists the stations of the cluster, or triggers one.
+
+use std::{fmt::Write as _, time::Duration};
+
+use clap::{Args, Subcommand};
+use lineside_certs::roles;
+use lineside_client::{AskError, Client, Standing};
+use lineside_gateway::stations::{Part, StationList, TriggerParams};
+use lineside_mesh::Destination;
+use lineside_wire::{Empty, MemberRow};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::connect::{ConnectArgs, members, not_answered};
+use crate::{
+    exit::{Exit, Failure, Outcome},
+    output::{Format, FormatArgs, Table},
+};
+
+/// Longest wait for a result: more than the longest deadline of a station, and the gateway's search for it.
+const TRIGGER_TIMEOUT: Duration = Duration::from_secs(70);
+
+/// `lineside stations`.
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, after_help = "Exits with 3 if a station has a problem.")]
+pub(crate) struct StationsArgs {
+    #[command(subcommand)]
+    command: Option<StationsCommand>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum StationsCommand {
+    /// Inspect a part and show the result
+    #[command(after_help = "Exits with 0 only if the result is OK.")]
+    Trigger {
+        /// The station's name
+        name: String,
+        /// The part's number or name, which is returned with the result
+        #[arg(long)]
+        part: Option<String>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+struct CommonArgs {
+    /// The same as --output json
+    #[arg(long, conflicts_with = "output")]
+    json: bool,
+    #[command(flatten)]
+    connect: ConnectArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+impl StationsArgs {
+    pub(crate) fn run(self) -> Outcome {
+        let (trigger, CommonArgs { json, connect, format }) = match self.command {
+            Some(StationsCommand::Trigger { name, part, common }) => {
+                (Some(TriggerParams { station: name, part: part.map(Part::Text) }), common)
+            }
+            None => (None, self.common),
+        };
+        let format = if json { Format::Json } else { format.output };
+        connect.run(async move |client| {
+            let gateway = gateway(client).await?;
+            match trigger {
+                Some(params) => inspect(client, &gateway, &params, format).await,
+                None => list(client, &gateway, format).await,
+            }
+        })
+    }
+}
+
+/// Chooses the gateway to ask: this machine's, which also knows the stations of its own file that do not run.
+async fn gateway(client: &Client) -> Result<MemberRow, Failure> {
+    let gateways = members(client).await?.members.into_iter().filter(|row| {
+        row.state.parse() == Ok(Standing::Alive) && row.member.as_ref().is_some_and(|member| member.gateway)
+    });
+    gateways.min_by_key(|row| row.node != client.node()).ok_or_else(|| {
+        let remedy = "start one with `lineside up` or `lineside gateway`";
+        Failure::new(Exit::Degraded, "no station runs", "stations need a gateway, and none is alive", remedy)
+    })
+}
+
+async fn list(client: &Client, gateway: &MemberRow, format: Format) -> Outcome {
+    let list: StationList = client
+        .ask_member(gateway.node, roles::STATIONS_LIST, &Empty {})
+        .await
+        .map_err(|error| not_answered(&error))?;
+    let problems = problems(&list);
+    format.write(listing(&list, &problems), &list)?;
+    Ok(if problems.is_empty() { Exit::Ok } else { Exit::Degraded })
+}
+
+async fn inspect(client: &Client, gateway: &MemberRow, params: &TriggerParams, format: Format) -> Outcome {
+    // One gateway and one attempt: a second trigger would inspect another part.
+    let to = Destination { node: gateway.node, address: gateway.address };
+    let asked = client.pool().ask_at(to, roles::STATIONS_TRIGGER, params, Instant::now() + TRIGGER_TIMEOUT);
+    let result: Value = asked.await.map_err(|error| {
+        let AskError::Refused { fault, .. } = error else { return not_answered(&error) };
+        Failure::new(Exit::Failure, "there is no result", fault.message, "treat the part as not OK")
+    })?;
+    format.write(summary(&result), &result)?;
+    Ok(if result["result"] == "OK" { Exit::Ok } else { Exit::Failure })
+}
+
+fn problems(list: &StationList) -> Vec<String> {
+    let mut found = Vec::new();
+    for station in list.stations.iter().cloned().map(Value::Object) {
+        let problems = station["problems"].as_array().into_iter().flatten();
+        found.extend(problems.map(|problem| format!("{}: {}", cell(&station["name"]), cell(problem))));
+    }
+    found.extend(
+        list.unreachable.iter().map(|name| format!("{name} does not respond: its stations may be missing")),
+    );
+    found
+}
+
+fn listing(list: &StationList, problems: &[String]) -> String {
+    let head = ["STATION", "MEMBER", "MODEL", "TRIGGER", "STATE", "OK", "NOK", "ERRORS", "MISSED", "LAST"];
+    let mut table = Table::new(head).right([5, 6, 7, 8]);
+    for station in list.stations.iter().cloned().map(Value::Object) {
+        let state = station["state"].as_str().unwrap_or("not running").to_owned();
+        let [name, member, model, trigger] =
+            ["name", "member", "model", "trigger"].map(|key| cell(&station[key]));
+        let [ok, nok, errors, missed] =
+            ["ok", "nok", "errors", "missed"].map(|key| cell(&station["counts"][key]));
+        table.row([
+            name,
+            member,
+            model,
+            trigger,
+            state,
+            ok,
+            nok,
+            errors,
+            missed,
+            cell(&station["last"]["result"]),
+        ]);
+    }
+    let text = if list.stations.is_empty() {
+        "There are no stations. To add one, see docs/guides/stations.md\n".to_owned()
+    } else {
+        table.to_string()
+    };
+    if problems.is_empty() { text } else { format!("{text}\n{}\n", problems.join("\n")) }
+}
+
+/// One line that begins with the result.
+fn summary(result: &Value) -> String {
+    let mut line = cell(&result["result"]);
+    // Writing to a String cannot fail.
+    if !result["part"].is_null() {
+        let _ = write!(line, "  part {}", cell(&result["part"]));
+    }
+    if let Some(score) = result["score"].as_f64() {
+        let _ = write!(line, "  score {score:.3}");
+    }
+    if let Some(total) = result["total_ms"].as_f64() {
+        let _ = write!(line, "  {total:.0} ms");
+    }
+    if let error @ Value::Object(_) = &result["error"] {
+        let _ = write!(line, "  {}: {}", cell(&error["name"]), cell(&error["message"]));
+    }
+    line + "\n"
+}
+
+/// A value as text. A message can quote a camera, which must not control the terminal.
+fn cell(value: &Value) -> String {
+    if value.is_null() {
+        return "-".to_owned();
+    }
+    value.as_str().map_or_else(|| value.to_string(), |text| text.replace(char::is_control, " "))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_station_that_does_not_run_is_listed_with_its_reason() {
+        let station =
+            json!({"name": "press", "member": "edge", "model": "m", "trigger": "call", "problems": ["away"]});
+        let list = serde_json::from_value(json!({"stations": [station], "unreachable": ["hall"]})).unwrap();
+        let text = listing(&list, &problems(&list));
+        assert!(
+            text.contains("not running") && text.contains("press: away\nhall does not respond"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn an_error_is_shown_with_its_reason() {
+        let error = json!({"name": "camera_down", "message": "a\u{1b}b"});
+        let result = json!({"result": "error", "part": "7", "score": null, "total_ms": 1.2, "error": error});
+        assert_eq!(summary(&result), "error  part 7  1 ms  camera_down: a b\n");
+    }
+}

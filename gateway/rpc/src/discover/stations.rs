@@ -1,0 +1,59 @@
+//! JSON Schemas of stations, for the OpenRPC and the OpenAPI document.
+
+use serde_json::{Value, json};
+
+/// All of them, by name. They refer only to each other.
+#[must_use]
+pub fn station_schemas() -> Value {
+    let named = |name: &str| json!({"$ref": format!("#/components/schemas/{name}")});
+    let of = |kind: &str, about: &str| json!({"type": kind, "description": about});
+    let or_null = |kind: &str, about: &str| json!({"type": [kind, "null"], "description": about});
+    let texts = |about: &str| json!({"type": "array", "items": {"type": "string"}, "description": about});
+    json!({
+        "PartNumber": {"type": ["string", "integer"], "description": "Returned with the result; 1 to 128 bytes."},
+        "Stations": {
+            "type": "object",
+            "required": ["stations", "unreachable"],
+            "properties": {
+                "stations": {"type": "array", "items": named("Station")},
+                "unreachable": texts("The gateways that did not respond. Their stations may be missing."),
+            },
+        },
+        "Station": {
+            "type": "object",
+            "required": ["name", "member", "model", "running", "trigger", "problems"],
+            "properties": {
+                "name": of("string", "The station's name."),
+                "member": of("string", "The member that runs it."),
+                "model": of("string", "Its model or pipeline."),
+                "running": of("boolean", "Whether that member reports it as running."),
+                "trigger": of("string", "call, timer, modbus-server or modbus-client."),
+                "state": of("string", "idle, acquiring, inferring or stopped."),
+                "counts": of("object", "Since its start: triggers, ok, nok, errors and missed."),
+                "last": or_null("object", "The last result, without its prediction."),
+                "camera": of("object", "The camera's health, for callers that may see the cluster."),
+                "plc": or_null("object", "The connection to the PLC, for callers that may see the cluster."),
+                "problems": texts("What is wrong now."),
+            },
+        },
+        "Inspection": {
+            "type": "object",
+            "required": ["station", "number", "result"],
+            "properties": {
+                "station": of("string", "The station's name."),
+                "number": of("integer", "Counts the station's triggers."),
+                "part": or_null("string", "The trigger's part."),
+                "time_ms": of("integer", "The time of the trigger, in milliseconds since 1970."),
+                "result": {"type": "string", "enum": ["OK", "NOK", "error"], "description": "Only OK passes a part."},
+                "error": or_null("object", "The code, name and message of an error."),
+                "score": or_null("number", "The prediction's score."),
+                "model": of("string", "The station's model."),
+                "model_version": or_null("string", "The version that ran."),
+                "prediction": or_null("object", "As returned by /predict."),
+                "image_wait_ms": or_null("number", "From the trigger to the image."),
+                "inference_ms": or_null("number", "From the image to the prediction."),
+                "total_ms": of("number", "From the trigger to the result."),
+            },
+        },
+    })
+}

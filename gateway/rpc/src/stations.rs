@@ -1,0 +1,164 @@
+//! `stations.list` and `stations.trigger`, and their HTTP routes: who may see and trigger what.
+//!
+//! The member runs the stations and finds them in the cluster, behind [`StationBackend`]. A station's status and results
+//! are JSON that passes through.
+
+use futures_util::future::BoxFuture;
+use http::StatusCode;
+use lineside_gateway_core::{
+    auth::{Caller, Permission},
+    errors::{Rejection, shown_name},
+    request_context::RequestContext,
+    response::HttpResponse,
+    route,
+    shared::Shared,
+};
+use lineside_wire::{Fault, FaultCode};
+use prometheus_client::registry::Registry;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use tokio::time::Instant;
+
+use crate::services::Shard;
+
+/// The fields of a station that hold no address of a camera or PLC. A new field stays hidden until it is added here.
+const PUBLIC_FIELDS: [&str; 9] =
+    ["name", "member", "model", "running", "trigger", "state", "counts", "last", "problems"];
+
+/// Replaces a message that may hold such an address.
+const REDACTED: &str = "details are shown only to API keys that may call cluster.members";
+
+/// The stations of the cluster.
+pub trait StationBackend: Send + Sync {
+    /// Lists them, as far as the gateways respond until the deadline.
+    fn list(&self, deadline: Instant) -> BoxFuture<'_, StationList>;
+
+    /// Triggers one, at most once, and returns its result. The station's own deadline bounds the wait. A station whose
+    /// model is not `in_scope` is reported as unknown.
+    fn trigger<'a>(
+        &'a self,
+        params: TriggerParams,
+        in_scope: &'a (dyn Fn(&str) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<Value, Fault>>;
+
+    /// Adds the metrics of those that run in this process.
+    fn register_metrics(&self, registry: &mut Registry);
+}
+
+/// The result of `stations.list`.
+#[derive(Debug, Default, Deserialize, Serialize)]
+pub struct StationList {
+    /// Sorted by name.
+    pub stations: Vec<Map<String, Value>>,
+    /// The names of the gateways that did not respond.
+    pub unreachable: Vec<String>,
+}
+
+/// The params of `stations.trigger`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct TriggerParams {
+    pub station: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub part: Option<Part>,
+}
+
+/// What the caller calls the part.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(untagged, expecting = "part must be a string, or a whole number that is not negative")]
+pub enum Part {
+    Number(u64),
+    Text(String),
+}
+
+impl From<Part> for String {
+    fn from(part: Part) -> Self {
+        match part {
+            Part::Number(number) => number.to_string(),
+            Part::Text(text) => text,
+        }
+    }
+}
+
+/// The fault for a station that does not exist, or is outside the caller's scope.
+pub fn unknown_station(name: &str) -> Fault {
+    let text = format!("there is no station {:?}; `lineside stations` lists them", shown_name(name));
+    Fault::new(FaultCode::MethodNotFound, text)
+}
+
+/// Lists the stations that the caller may see.
+pub(crate) async fn list(shard: &Shard, caller: &Caller, deadline: Instant) -> StationList {
+    let Some(stations) = shard.services.stations() else { return StationList::default() };
+    let mut list = stations.list(deadline).await;
+    list.stations
+        .retain(|row| row.get("model").and_then(Value::as_str).is_some_and(|model| caller.sees_model(model)));
+    if !sees_addresses(&shard.shared, caller) {
+        list.stations.iter_mut().for_each(redact_station);
+    }
+    list
+}
+
+/// Triggers a station for a caller that may run models.
+pub(crate) async fn trigger(shard: &Shard, caller: &Caller, params: TriggerParams) -> Result<Value, Fault> {
+    let stations = shard.services.stations().ok_or_else(|| unknown_station(&params.station))?;
+    let mut result = stations.trigger(params, &|model| caller.sees_model(model)).await?;
+    if !sees_addresses(&shard.shared, caller) {
+        redact_result(&mut result);
+    }
+    Ok(result)
+}
+
+/// `GET /v1/stations`.
+pub async fn answer_list(shard: &Shard, ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
+    let _permit = ctx.enter()?;
+    Ok(HttpResponse::json(StatusCode::OK, &list(shard, ctx.caller, ctx.deadline(None)).await))
+}
+
+/// `POST /v1/stations/{station}/trigger`.
+pub async fn answer_trigger(shard: &Shard, ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
+    #[derive(Default, Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Body {
+        part: Option<Part>,
+    }
+
+    let station = route::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
+    let (json, _room) = ctx.json().await?;
+    let body = if json.trim_ascii().is_empty() { Ok(Body::default()) } else { serde_json::from_slice(&json) };
+    let Body { part } = body.map_err(|error| {
+        Rejection::bad_request(format!(
+            "the body must be empty, or JSON such as {{\"part\":\"4711\"}}: {error}"
+        ))
+    })?;
+    let _permit = ctx.enter()?;
+    let result = trigger(shard, ctx.caller, TriggerParams { station, part }).await.map_err(rejection)?;
+    Ok(HttpResponse::json(StatusCode::OK, &result))
+}
+
+fn rejection(fault: Fault) -> Rejection {
+    // Not 503, which clients retry by themselves: by then another part is in front of the camera.
+    if matches!(fault.code, FaultCode::Busy | FaultCode::InvalidRequest) {
+        Rejection::new(StatusCode::CONFLICT, "CONFLICT", fault.message)
+    } else if fault.code == FaultCode::MethodNotFound {
+        Rejection::new(StatusCode::NOT_FOUND, "NOT_FOUND", fault.message)
+    } else {
+        fault.into()
+    }
+}
+
+fn sees_addresses(shared: &Shared, caller: &Caller) -> bool {
+    shared.allows(caller, Permission::Cluster, None)
+}
+
+fn redact_station(row: &mut Map<String, Value>) {
+    row.retain(|field, _| PUBLIC_FIELDS.contains(&field.as_str()));
+    row.get_mut("last").into_iter().for_each(redact_result);
+    let problems = row.get_mut("problems").and_then(Value::as_array_mut);
+    problems.into_iter().flatten().for_each(|problem| *problem = REDACTED.into());
+}
+
+fn redact_result(result: &mut Value) {
+    if let Some(message) = result.pointer_mut("/error/message") {
+        *message = REDACTED.into();
+    }
+}

@@ -1,0 +1,17 @@
+//! Stations and their results.
+
+use lineside_gateway_rpc::discover;
+use serde_json::{Value, json};
+
+use super::named;
+
+pub(super) fn schemas() -> Value {
+    let mut all = discover::station_schemas();
+    all["Trigger"] = json!({
+        "type": "object",
+        "properties": {"part": named("PartNumber")},
+        "additionalProperties": false,
+        "examples": [{"part": "4711"}],
+    });
+    all
+}

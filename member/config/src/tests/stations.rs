@@ -1,0 +1,117 @@
+//! `[[stations]]`: what is read, what is rejected, and what a push may do.
+
+use std::fs;
+
+use lineside_station::TriggerConfig;
+
+use super::*;
+use crate::merge::merge;
+
+const STATION: &str = "[[stations]]\nname = 'press'\nmember = 'edge'\nmodel = 'part'\n";
+
+fn with_camera(rest: &str) -> String {
+    format!("{STATION}camera = 'http://camera.test/a.jpg'\n{rest}")
+}
+
+fn read(text: &str) -> Result<LoadedConfig, InvalidConfig> {
+    load_file(Path::new("line.toml"), text.as_bytes())
+}
+
+fn told(outcome: Result<impl std::fmt::Debug, InvalidConfig>) -> String {
+    outcome
+        .unwrap_err()
+        .mistakes
+        .iter()
+        .map(|one| format!("{}: {}; {}", one.what(), one.why(), one.remedy()))
+        .collect()
+}
+
+/// The settings of a member with this file of its own, after this push.
+fn pushed(own: &str, push: &str) -> Result<Config, InvalidConfig> {
+    let home = tempfile::tempdir().unwrap();
+    let file = home.path().join("own.toml");
+    fs::write(&file, format!("member.data_dir = {:?}\n{own}", home.path().display().to_string())).unwrap();
+    let source = ConfigSource { file: Some(file), flags: Vec::new() };
+    source.load_with(merge("", push).as_bytes()).map(|loaded| loaded.config)
+}
+
+#[test]
+fn every_kind_of_trigger_is_shown_as_it_is_read() {
+    for (kind, keys) in [
+        ("call", ""),
+        ("timer", "interval = '2s'"),
+        ("modbus-server", "listen = '10.0.0.5:502'\nallow = ['10.0.0.9']\nbase = 100\ntimeout = '3s'"),
+        ("modbus-client", "address = 'plc:502'\nunit = 7\nbase = 9\npoll = '20ms'\ntimeout = '2s'"),
+    ] {
+        let loaded = read(&with_camera(&format!("[stations.trigger]\nkind = '{kind}'\n{keys}"))).unwrap();
+        assert_eq!(loaded.config.stations[0].trigger.kind(), kind);
+        let shown = show_text(&loaded, Style::Plain);
+        assert!(keys.lines().all(|line| shown.contains(&line.replace('\'', "\""))), "{shown}");
+        assert_eq!(read(&shown).unwrap().config.stations, loaded.config.stations);
+    }
+    assert_eq!(read(&with_camera("")).unwrap().config.stations[0].trigger, TriggerConfig::Call {});
+}
+
+#[test]
+fn a_mistake_names_its_key() {
+    for (text, words) in [
+        (STATION.to_owned(), "set camera or camera_command"),
+        (with_camera("deadline = '2m'"), "deadline"),
+        (with_camera("listen = '10.0.0.5:502'"), "did you mean stations.trigger.listen?"),
+        (with_camera("trigger = 'timer'"), "[stations.trigger]"),
+        (with_camera("trigger = { kind = 'timer' }"), "interval is missing"),
+        (with_camera("trigger = { interval = '1s' }"), "interval has no effect"),
+        (with_camera("trigger = { kind = 'modbus-server', listen = '10.0.0.5:502' }"), "allow is missing"),
+        (format!("{STATION}camera_command = 'grab --fast'"), "a list of a program"),
+        (with_camera("").repeat(2), "name"),
+    ] {
+        let told = told(read(&text));
+        assert!(told.contains(words), "{text}: {told}");
+    }
+}
+
+#[test]
+fn a_command_comes_only_from_the_members_own_file() {
+    let command = format!("{STATION}camera_command = ['grab', ' a,b']\n");
+    assert_eq!(pushed(&command, "").unwrap().stations[0].camera.command, ["grab", " a,b"]);
+    let other = with_camera("").replace("press", "weld");
+    assert_eq!(pushed(&command, &other).unwrap().stations.len(), 2);
+    assert!(pushed(&command, &with_camera("")).unwrap().stations[0].camera.command.is_empty());
+    for told in [
+        told(pushed("", &command)),
+        told(pushed(&command, &command)),
+        told(read(&command).unwrap().check_pushable()),
+    ] {
+        assert!(told.contains("stations.camera_command"), "{told}");
+    }
+}
+
+#[test]
+fn a_pushed_station_reads_only_secrets() {
+    let login = |file: &str| with_camera(&format!("camera_user = 'admin'\ncamera_password_file = '{file}'"));
+    let file = pushed("", &login("cam.key")).unwrap().stations.remove(0).camera.password_file.unwrap();
+    assert!(file.ends_with("secrets/cam.key"));
+    assert!(told(pushed("", &login("../cam.key"))).contains("stations.camera_password_file"));
+    assert!(pushed(&login("/srv/cam.key"), "").is_ok());
+}
+
+#[test]
+fn a_password_is_neither_shown_nor_quoted() {
+    for camera in ["camera = 'rtsp://a:hunter2@cam/1'", "camera_command = ['grab', 'rtsp://a:hunter2@cam/1']"]
+    {
+        let loaded = read(&format!("{STATION}{camera}")).unwrap();
+        let shown = format!("{} {}", show_text(&loaded, Style::Plain), show_json(&loaded));
+        assert!(shown.contains("cam/1") && !shown.contains("hunter2"), "{shown}");
+    }
+    assert!(!told(read(&format!("{STATION}camera = ['rtsp://a:hunter2@cam/1']"))).contains("hunter2"));
+}
+
+#[test]
+fn a_change_needs_no_restart_on_any_member() {
+    let (mut old, new) = (Config::default(), read(&with_camera("")).unwrap().config);
+    let mut changed = changed_keys(&old, &new);
+    changed.drop_gateway_keys();
+    assert_eq!((changed.live, changed.later), (vec!["stations.press".to_owned()], Vec::new()));
+    old.take_live(&new);
+    assert_eq!(old, new);
+}

@@ -1,0 +1,50 @@
+//! Sends a station's images through the gateway's inference service, with its failover, routes, metrics and log.
+
+use lineside_gateway::GatewayRpc;
+use lineside_station::{BoxFuture, InspectError, InspectRequest, Inspector, Prediction};
+use lineside_wire::{Fault, FaultCode};
+use serde::Deserialize;
+
+pub(super) struct GatewayInspector(pub(super) GatewayRpc);
+
+/// What is read here of the JSON of `/predict`.
+#[derive(Deserialize)]
+struct Versioned {
+    model_version: String,
+}
+
+impl Inspector for GatewayInspector {
+    fn inspect(&self, request: InspectRequest) -> BoxFuture<Result<Prediction, InspectError>> {
+        let gateway = self.0.clone();
+        Box::pin(async move {
+            let InspectRequest { station, model, image, deadline, .. } = request;
+            let json = gateway.inspect(&station, &model, image, deadline).await.map_err(classify)?;
+            let model_version =
+                serde_json::from_slice::<Versioned>(&json).ok().map(|read| read.model_version);
+            Ok(Prediction { model_version, json })
+        })
+    }
+}
+
+fn classify(Fault { code, message, .. }: Fault) -> InspectError {
+    match code {
+        FaultCode::ModelNotFound
+        | FaultCode::ModelUnavailable
+        | FaultCode::Draining
+        | FaultCode::Unreachable => InspectError::Unavailable(message),
+        FaultCode::Busy | FaultCode::RateLimited => InspectError::Overloaded(message),
+        FaultCode::DeadlineExceeded | FaultCode::DeadlineExceededRunning => InspectError::Deadline(message),
+        FaultCode::ParseError
+        | FaultCode::InvalidRequest
+        | FaultCode::InvalidParams
+        | FaultCode::MethodNotFound
+        | FaultCode::PermissionDenied
+        | FaultCode::LimitExceeded
+        | FaultCode::Cancelled
+        | FaultCode::ModelRejected
+        | FaultCode::SequenceLost
+        | FaultCode::InferenceFailed
+        | FaultCode::Lost
+        | FaultCode::Internal => InspectError::Failed(message),
+    }
+}

@@ -1,0 +1,90 @@
+//! The metrics of the stations that run in this process.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use lineside_station::{ErrorCode, Inspection, Observer, Status};
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric as _},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge, histogram::Histogram},
+};
+
+/// Upper bounds of the buckets, in seconds: from a small model behind a fast camera to far beyond the default deadline.
+const BUCKETS: [f64; 13] = [0.005, 0.01, 0.02, 0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1.0, 2.0, 5.0, 10.0];
+
+/// What a station's own counts lack.
+#[derive(Debug)]
+pub(super) struct Tally {
+    /// Every reason from the start, so that the first error shows as an increase.
+    errors: BTreeMap<&'static str, AtomicU64>,
+    durations: Histogram,
+}
+
+impl Default for Tally {
+    fn default() -> Self {
+        let errors = ErrorCode::ALL.iter().map(|code| (code.name(), AtomicU64::new(0))).collect();
+        Self { errors, durations: Histogram::new(BUCKETS) }
+    }
+}
+
+impl Observer for Tally {
+    fn observe(&self, inspection: &Inspection) {
+        self.durations.observe(inspection.total.as_secs_f64());
+        if let Some(count) = inspection.error.as_ref().and_then(|error| self.errors.get(error.name)) {
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+/// The stations at the moment of a scrape.
+#[derive(Debug)]
+pub(super) struct Snapshot(pub(super) Vec<(Status, Arc<Tally>)>);
+
+impl Collector for Snapshot {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let help = "Results of a station: ok, nok or error";
+        let mut family =
+            encoder.encode_descriptor("lineside_station_results", help, None, MetricType::Counter)?;
+        for (Status { name, counts, .. }, _) in &self.0 {
+            for (verdict, count) in [("ok", counts.ok), ("nok", counts.nok), ("error", counts.errors)] {
+                let labels = [("station", name.as_str()), ("verdict", verdict)];
+                ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        let help = "Results that are errors, by reason";
+        let mut family =
+            encoder.encode_descriptor("lineside_station_errors", help, None, MetricType::Counter)?;
+        for (status, tally) in &self.0 {
+            for (reason, count) in &tally.errors {
+                let labels = [("station", status.name.as_str()), ("reason", reason)];
+                ConstCounter::new(count.load(Ordering::Relaxed)).encode(family.encode_family(&labels)?)?;
+            }
+        }
+        let (name, help) =
+            ("lineside_station_missed_triggers", "Triggers that came while the station was busy");
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (Status { name, counts, .. }, _) in &self.0 {
+            ConstCounter::new(counts.missed).encode(family.encode_family(&[("station", name.as_str())])?)?;
+        }
+        let (name, help) = ("lineside_station_duration_seconds", "Time from trigger to result");
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        for (status, tally) in &self.0 {
+            tally.durations.encode(family.encode_family(&[("station", status.name.as_str())])?)?;
+        }
+        let help = "1 while the camera delivers images";
+        let mut family =
+            encoder.encode_descriptor("lineside_station_camera_up", help, None, MetricType::Gauge)?;
+        for (Status { name, camera, .. }, _) in &self.0 {
+            let up = i64::from(camera.up);
+            ConstGauge::new(up).encode(family.encode_family(&[("station", name.as_str())])?)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,20 @@
+//! Runs the stations that the settings give this member, and finds those of the others.
+//!
+//! ```text
+//! settings, roster ─► placement ─► driver ─► Station ─► inspector ─► the gateway's inference service
+//!                                     │          └────► metrics
+//!                                     └─► problems ─► gossip ─► status
+//! any gateway ─► directory ─► the station here, or `stations.forward` to its member
+//! ```
+//!
+//! `placement` and `problems` are pure.
+
+mod directory;
+mod driver;
+mod inspector;
+mod metrics;
+mod placement;
+mod problems;
+
+pub(crate) use directory::{Directory, serve};
+pub(crate) use driver::Driver;
