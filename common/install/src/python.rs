@@ -127,12 +127,28 @@ impl Tools {
     }
 }
 
-/// The directories of a package that is installed in the machine's Python; empty when it is not there.
+/// The directories of an installed Python package; empty when it is not there.
+///
+/// The `python3` beside this binary is asked first, then that of `PATH`: a binary from a wheel lies in a virtual
+/// environment, which systemd and pipx do not activate.
 ///
 /// # Errors
 /// Python is missing or broken; the text says which.
 pub fn find_python_package(name: &str) -> Result<Vec<PathBuf>, String> {
-    Tools::default().package(name)
+    let beside = std::env::current_exe().ok().map(|binary| binary.with_file_name("python3"));
+    let own = beside.filter(|python| python.is_file());
+    let own = own.map(|python| Tools { python: Tool(vec![python.into()]), ..Tools::default() });
+    package_of_either(own.as_ref(), &Tools::default(), name)
+}
+
+fn package_of_either(own: Option<&Tools>, other: &Tools, name: &str) -> Result<Vec<PathBuf>, String> {
+    match own.map(|own| own.package(name)) {
+        Some(Ok(places)) if !places.is_empty() => Ok(places),
+        // Its own Python answered: that `PATH` has none is then no cause worth telling.
+        Some(Ok(none)) => other.package(name).or(Ok(none)),
+        Some(Err(why)) => other.package(name).ok().filter(|places| !places.is_empty()).ok_or(why),
+        None => other.package(name),
+    }
 }
 
 fn ask(tool: &Tool, question: &[&str]) -> Result<ProcessOutput, RunError> {
@@ -184,6 +200,20 @@ mod tests {
         let places = tools("printf '/a b\\0/c\\0'", "").package("onnxruntime").unwrap();
         assert_eq!(places, [Path::new("/a b"), Path::new("/c")]);
         assert_eq!(tools("exit 0", "").package("onnxruntime").unwrap(), Vec::<PathBuf>::new());
+    }
+
+    #[test]
+    fn the_python_beside_the_binary_is_asked_before_that_of_the_path() {
+        let [own, other, empty, broken] =
+            ["printf /own", "printf /other", "exit 0", "echo broken >&2; exit 1"]
+                .map(|python| tools(python, ""));
+        let find = |own, other| package_of_either(own, other, "onnxruntime");
+        assert_eq!(find(Some(&own), &other).unwrap(), [Path::new("/own")]);
+        for own in [None, Some(&empty), Some(&broken)] {
+            assert_eq!(find(own, &other).unwrap(), [Path::new("/other")]);
+        }
+        assert_eq!(find(Some(&empty), &broken).unwrap(), Vec::<PathBuf>::new());
+        assert_eq!(find(Some(&broken), &empty).unwrap_err(), "python3 failed: broken");
     }
 
     #[test]
