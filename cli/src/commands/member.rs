@@ -2,7 +2,14 @@
 
 mod banner;
 
-use std::{os::unix::process::CommandExt as _, process::Command, sync::Arc};
+use std::{
+    fs::File,
+    io::{ErrorKind, Read as _},
+    os::unix::process::CommandExt as _,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::Arc,
+};
 
 use clap::Args;
 use lineside_certs::Token;
@@ -17,6 +24,9 @@ use crate::{
     output,
 };
 use banner::StartupBanner;
+
+/// What is read of `--join-file`: many times a token's length.
+const TOKEN_FILE_BYTES_MAX: u64 = 16 << 10;
 
 /// Flags of every member.
 #[derive(Clone, Debug, Args)]
@@ -41,6 +51,9 @@ struct MemberArgs {
     /// Join a cluster with a token from `lineside token create`; ignored once this machine is a member
     #[arg(long, value_name = "TOKEN")]
     join: Option<String>,
+    /// Like --join, with the token in a file, such as a container's secret; implies --no-init
+    #[arg(long, value_name = "FILE", conflicts_with = "join")]
+    join_file: Option<PathBuf>,
     /// Fail if there is no identity, instead of creating a cluster
     #[arg(long)]
     no_init: bool,
@@ -144,7 +157,11 @@ impl HttpArgs {
 
 impl MemberArgs {
     fn run(self, roles: Roles, more: Vec<Flag>) -> Outcome {
-        let join = self.join.as_deref().map(token).transpose()?;
+        let join = match &self.join_file {
+            Some(file) => token_in(file)?,
+            None => self.join.as_deref().map(token).transpose()?,
+        };
+        let no_init = self.no_init || self.join_file.is_some();
         let mut given = flags([
             ("member.name", "--name", self.name),
             ("member.listen", "--listen", self.listen),
@@ -162,7 +179,7 @@ impl MemberArgs {
             output::note(format_args!("warning: {} cannot be changed: {error}", pushed.file().display()));
             Beginning::Usual
         });
-        let outcome = start(config_source, roles, (self.exit_with_parent, self.no_init, join), beginning);
+        let outcome = start(config_source, roles, (self.exit_with_parent, no_init, join), beginning);
         match outcome {
             Ok(Shutdown::Graceful) => Ok(Exit::Ok),
             Ok(Shutdown::Forced) => Ok(Exit::Failure),
@@ -239,9 +256,42 @@ pub(super) fn token(text: &str) -> Result<Token, Failure> {
     text.trim().parse().or_fail(Exit::Usage, "the token cannot be used", "")
 }
 
+/// Reads the token of `--join-file`, which may hold the whole command that `lineside token create` printed.
+fn token_in(file: &Path) -> Result<Option<Token>, Failure> {
+    let mut text = String::new();
+    match File::open(file).and_then(|file| file.take(TOKEN_FILE_BYTES_MAX).read_to_string(&mut text)) {
+        Ok(_) => {
+            let after_flag = text.split_whitespace().skip_while(|word| *word != "--join").nth(1);
+            token(after_flag.unwrap_or(&text)).map(Some)
+        }
+        // A used token is deleted, and its member still has to restart. One without an identity fails later.
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            output::note(format_args!("note: {} does not exist: starting without a token", file.display()));
+            Ok(None)
+        }
+        Err(error) => Err(Failure::new(
+            Exit::Usage,
+            format!("cannot read the token in {}", file.display()),
+            error,
+            "give --join-file a text file that this user can read",
+        )),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_file_may_be_missing_but_not_unreadable_or_empty() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("token");
+        assert!(token_in(&file).unwrap().is_none());
+        std::fs::write(&file, "").unwrap();
+        for wrong in [&file, directory.path()] {
+            assert_eq!(token_in(wrong).err().map(|failure| failure.exit), Some(Exit::Usage));
+        }
+    }
 
     #[test]
     fn half_a_token_is_usage_and_is_not_repeated() {
