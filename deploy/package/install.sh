@@ -93,12 +93,14 @@ put_files() {
     library=$(cd "$here" && echo libonnxruntime.so.*)
     put 644 "$here/$library" "$program/$library"
     put 755 "$here/lineside" "$program/lineside"
+    # That of an earlier package stays: job replication may run on it.
+    [ ! -e "$here/nats-server" ] || put 755 "$here/nats-server" "$program/nats-server"
     put 755 "$here/lineside-setup" "$program/lineside-setup"
     put 755 "$here/install.sh" "$program/install.sh"
     put_link "$program/lineside" /usr/local/bin/lineside
     put_link "$program/lineside-setup" /usr/local/sbin/lineside-setup
-    run rm -rf "$program/licences" "$program/samples"
-    run cp -R "$here/licences" "$here/samples" "$here/README.txt" "$program"
+    run rm -rf "$program/licences" "$program/manual" "$program/samples"
+    run cp -R "$here/licences" "$here/manual" "$here/samples" "$here/README.txt" "$program"
     run chmod -R a+rX "$program"
 }
 

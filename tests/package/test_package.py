@@ -73,6 +73,13 @@ def test_a_package_of_debian_is_installed_used_upgraded_and_purged(network: Netw
     assert weld.left_behind() == set()
 
 
+@pytest.mark.parametrize(("kind", "lister"), [(ARCHIVE, ["tar", "--list", "--file"]), (DEBIAN, ["dpkg-deb", "--contents"])])
+def test_a_package_has_what_a_plant_without_internet_needs(kind: str, lister: list[str]) -> None:
+    names = told([*lister, next(PACKAGES.glob(kind.format(NEW)))]).stdout.split()
+    for wanted in ["manual/start/install.md", "surface-defects/1/model.onnx", "scratch-00.png", "alerts.yml", "grafana.json"]:
+        assert any(name.endswith(f"/{wanted}") for name in names), wanted
+
+
 def test_the_package_of_debian_is_as_debian_wants_it() -> None:
     package = next(PACKAGES.glob(DEBIAN.format(NEW)))
     subprocess.run(["lintian", "--allow-root", "--fail-on", "warning", package], check=True)
