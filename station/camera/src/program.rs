@@ -115,12 +115,24 @@ impl Running<'_> {
         };
         let secrets = self.program.secrets.iter().filter(|secret| !secret.is_empty());
         for line in &self.stderr.lines {
-            let line = secrets.clone().fold(redact(line), |line, secret| line.replace(secret, "***"));
+            let line = secrets
+                .clone()
+                .fold(redact(without_context(line)), |line, secret| line.replace(secret, "***"));
             text.push_str(": ");
             text.extend(line.chars().filter(|character| !character.is_control()));
         }
         text
     }
+}
+
+/// Removes ffmpeg's prefixes like `[tcp @ 0x5612]`, whose address would make one problem look new at each restart.
+fn without_context(mut line: &str) -> &str {
+    while let Some((_, rest)) =
+        line.split_once("] ").filter(|(head, _)| head.starts_with('[') && head.contains(" @ 0x"))
+    {
+        line = rest;
+    }
+    line
 }
 
 /// The standard error. It is always read, since a full pipe would stop the program.
@@ -202,8 +214,8 @@ mod tests {
 
     #[tokio::test]
     async fn program_that_ends_is_quoted_without_secrets_and_restarted() {
-        let script =
-            "printf 'rtsp://a:%03000d@cam\\n' 7 >&2; echo 'rtsp://a:hunter2@cam refused' >&2; exit 3";
+        let script = "printf 'rtsp://a:%03000d@cam\\n' 7 >&2; \
+            echo '[in#0 @ 0x55] [tcp @ 0x56] rtsp://a:hunter2@cam refused' >&2; exit 3";
         let camera = start(&["sh", "-c", script]);
         wait_for_error(&camera, "sh ended (exit status: 3): rtsp://***@cam refused").await;
         eventually(|| (camera.health().restarts > 0).then_some(())).await;
