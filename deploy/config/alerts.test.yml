@@ -163,3 +163,27 @@ tests:
         exp_samples:
           - { labels: '{alertname="LinesideUpstreamBudgetLow"}', value: 1 }
           - { labels: '{alertname="LinesideUpstreamProblem"}', value: 1 }
+
+  - name: one station loses its camera for a while, and another misses a trigger
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_diagnostics{severity="problem", about="stations", model="part"}', values: _ _ 1x2 stale }
+      - { series: 'lineside_station_results_total{station="press", verdict="ok"}', values: 0 60x3 120+60x15 }
+      - { series: 'lineside_station_results_total{station="press", verdict="error"}', values: 0 0 60 120 180x16 }
+      - { series: 'lineside_station_results_total{station="weld", verdict="nok"}', values: 0+600x20 }
+      - { series: 'lineside_station_results_total{station="weld", verdict="error"}', values: 0 0 2x18 }
+      - { series: 'lineside_station_missed_triggers_total{station="weld"}', values: 0 0 1x18 }
+    promql_expr_test:
+      - expr: count by (alertname, station) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (alertname, station) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - { labels: '{alertname="LinesideStationProblem"}', value: 1 }
+          - { labels: '{alertname="LinesideStationErrors", station="press"}', value: 1 }
+          - { labels: '{alertname="LinesideStationMissesTriggers", station="weld"}', value: 1 }
+      - expr: count by (alertname, station) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: []

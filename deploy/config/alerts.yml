@@ -113,6 +113,31 @@ groups:
           description: "The budget begins anew at midnight (UTC). Which routes use it: lineside upstreams"
 
       # Every problem of `lineside status`, also one that has no rule of its own.
+      - alert: LinesideStationProblem
+        expr: max by (model) (lineside_diagnostics{about="stations"}) > 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "A station with the model {{ $labels.model }} does not run, or its camera, PLC or model fails"
+          description: "Which one, and why: lineside stations"
+
+      - alert: LinesideStationErrors
+        expr: |
+          sum by (station) (rate(lineside_station_results_total{verdict="error"}[5m]))
+            / sum by (station) (rate(lineside_station_results_total[5m])) > 0.01
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the parts at {{ $labels.station }} get no verdict"
+          description: "The reasons are in lineside_station_errors_total."
+
+      - alert: LinesideStationMissesTriggers
+        expr: sum by (station) (increase(lineside_station_missed_triggers_total[5m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.station }} was triggered while it was busy"
+          description: "Compare the line's cycle time with lineside_station_duration_seconds."
+
       - alert: LinesideDegraded
         expr: max(lineside_degraded) == 1
         for: 5m

@@ -66,6 +66,13 @@ const OF_THE_GATEWAY: [(&str, u16, &str, &str); 19] = [
     ),
     ("CHANGE_FAILED", 400, "a load or unload failed", "see `nodes` in the response"),
     ("NOT_READY", 503, "a health check failed", "`lineside status` shows what is missing"),
+    ("STATION_NOT_FOUND", 404, "unknown station", "`lineside stations` lists the stations"),
+    (
+        "TRIGGER_REJECTED",
+        409,
+        "the station is busy, or a PLC triggers it",
+        "treat the part as not OK; wait for each result",
+    ),
     ("JOB_NOT_FOUND", 404, "unknown job id", "`lineside jobs` lists the jobs"),
     (
         "JOB_GONE",

@@ -101,7 +101,9 @@ pub(crate) async fn list(shard: &Shard, caller: &Caller, deadline: Instant) -> S
 /// Triggers a station for a caller that may run models.
 pub(crate) async fn trigger(shard: &Shard, caller: &Caller, params: TriggerParams) -> Result<Value, Fault> {
     let stations = shard.services.stations().ok_or_else(|| unknown_station(&params.station))?;
-    let mut result = stations.trigger(params, &|model| caller.sees_model(model)).await?;
+    let outcome = stations.trigger(params, &|model| caller.sees_model(model)).await;
+    // By the time of a retry, another part is in front of the camera.
+    let mut result = outcome.map_err(|fault| Fault { retryable: false, retry_after_ms: None, ..fault })?;
     if !sees_addresses(&shard.shared, caller) {
         redact_result(&mut result);
     }
@@ -136,11 +138,14 @@ pub async fn answer_trigger(shard: &Shard, ctx: &mut RequestContext<'_>) -> Resu
 }
 
 fn rejection(fault: Fault) -> Rejection {
-    // Not 503, which clients retry by themselves: by then another part is in front of the camera.
+    // Not 503, which clients retry by themselves.
     if matches!(fault.code, FaultCode::Busy | FaultCode::InvalidRequest) {
-        Rejection::new(StatusCode::CONFLICT, "CONFLICT", fault.message)
+        Rejection::new(StatusCode::CONFLICT, "TRIGGER_REJECTED", fault.message)
     } else if fault.code == FaultCode::MethodNotFound {
-        Rejection::new(StatusCode::NOT_FOUND, "NOT_FOUND", fault.message)
+        Rejection::new(StatusCode::NOT_FOUND, "STATION_NOT_FOUND", fault.message)
+    } else if fault.code == FaultCode::Unreachable {
+        // Without the `Retry-After` of other faults.
+        Rejection::new(StatusCode::SERVICE_UNAVAILABLE, fault.code.name(), fault.message)
     } else {
         fault.into()
     }

@@ -47,6 +47,8 @@ pub(crate) fn calls() -> Vec<(&'static str, Value)> {
         ("gateway.watch", json!({})),
         ("upstreams.list", json!({})),
         ("upstreams.check", json!({})),
+        ("stations.list", json!({})),
+        ("stations.trigger", json!({"station": "press", "part": 7})),
         ("requests.list", json!({})),
         ("requests.get", json!({"id": PICTURE})),
         ("member.cordon", json!({"node": PRESS})),
@@ -102,6 +104,7 @@ async fn every_method_of_the_document_is_served_and_takes_and_gives_what_it_says
     let gate = tasks::gate_with(lineside_gateway::GatewayConfig { recent: 1, ..crate::gate::config() });
     gate.line.further.lock().unwrap().push(crate::language::talk());
     let _home = jobs::take_without_running(&gate);
+    let _press = crate::stations::Press::at(&gate);
     // Who started the gateway may do all of it.
     let login = gate.shared.make_login().to_string();
     let own = [("X-Api-Key", login.as_str())];

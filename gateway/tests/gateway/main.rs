@@ -39,6 +39,7 @@ mod schema;
 mod scope;
 mod socket;
 mod spec;
+mod stations;
 mod statistics;
 mod tasks;
 mod texts;

@@ -154,6 +154,7 @@ impl Operation<'_> {
         let path = path.replace("/v1/batches/{id}", &format!("/v1/batches/{}", self.batch));
         let path = path
             .replace("{region}", "parts")
+            .replace("{station}", "press")
             .replace("{file}", "main.js")
             .replace("{model}", model)
             .replace("{version}", "1")
@@ -203,6 +204,7 @@ async fn every_route_answers_as_the_document_says() {
     gate.line.further.lock().unwrap().push(crate::language::talk());
     let document = gate.caller().await.get("/openapi.json").await.json();
     let _home = jobs::take_without_running(&gate);
+    let _press = crate::stations::Press::at(&gate);
     let mut operations = Operation::all(&document);
     assert!(40 < operations.len(), "{}", operations.len());
     let mut wrong = Vec::new();

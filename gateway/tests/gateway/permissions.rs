@@ -36,7 +36,8 @@ async fn operations(gate: &Gate) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for (template, verbs) in document["paths"].as_object().unwrap() {
         let path = template.replace("{model}", "add").replace("{version}", "1");
-        let path = path.replace("{repository}", "main").replace("{file}", "main.js");
+        let path =
+            path.replace("{repository}", "main").replace("{file}", "main.js").replace("{station}", "press");
         for verb in verbs.as_object().unwrap().keys().filter(|key| ["get", "post"].contains(&key.as_str())) {
             all.push((verb.clone(), path.clone()));
         }

@@ -272,6 +272,8 @@ const WITHOUT_MODEL_IN_BODY: &str = "
     POST /v1/predictions/{id}/cancel /v1/predictions/{id}/retry /v1/files /v1/batches /v1/batches/{id}/cancel
     POST /v2/systemsharedmemory/unregister /v2/systemsharedmemory/region/{region}/register
     POST /v2/systemsharedmemory/region/{region}/unregister
+    GET /v1/stations
+    POST /v1/stations/{station}/trigger
     DELETE /v1/files/{id}
 ";
 

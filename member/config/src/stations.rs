@@ -149,7 +149,7 @@ impl Table for TriggerTable {
         poll: "a time from 1ms to 1s";
         "Modbus client: time between two reads of the trigger."
         timeout: "a time from 10ms to 60s";
-        "Modbus: longest time for one request. A server also takes a connection after so long a silence for a
+        "Modbus: longest time for one request. For a server, a new connection after so long a silence is a
         reconnection."
     };
 

@@ -91,9 +91,13 @@ impl Driver {
             if running.contains_key(&config.name) {
                 continue;
             }
+            let inspector = GatewayInspector {
+                gateway: gateway.clone(),
+                cluster_state: Arc::clone(&self.directory.cluster_state),
+                config: Arc::new(config.clone()),
+            };
             let tally = Arc::new(Tally::default());
-            let station =
-                Station::start(config.clone(), Arc::new(GatewayInspector(gateway.clone())), tally.clone());
+            let station = Station::start(config.clone(), Arc::new(inspector), tally.clone());
             let local = LocalStation { handle: station.handle(), tally, model_problem: None };
             self.directory.stations().insert(config.name.clone(), local);
             running.insert(config.name.clone(), (config.clone(), station));

@@ -41,14 +41,75 @@ pub(super) fn of_model(station: &StationConfig, models: &[ModelInfo], has_route:
             "its model {name} takes no images: write a [predict] section into its model.toml"
         ));
     }
-    // A list that has no room for the details says nothing about verdicts.
-    let task = model.engine.as_ref()?.tasks.iter().find(|task| task.section == TaskInfo::PREDICT)?;
-    match &task.output.as_ref()?.verdicts[..] {
+    match verdicts(model)? {
         [] => Some(format!("its model {name} gives no verdict: write [predict.verdict] into its model.toml")),
-        words if words.contains(pass) && words.contains(fail) => None,
+        [first, second] if first == pass && second == fail => None,
         words => Some(format!(
-            "its model {name} says {}: set `pass` and `fail` to these words",
+            "its model {name} says {}: set `pass` and `fail` to these, in this order",
             words.join(" or ")
         )),
+    }
+}
+
+/// Whether this `version` of the station's model calls a bad part what the station takes for a good one.
+pub(super) fn is_inverted(station: &StationConfig, models: &[ModelInfo], version: &str) -> bool {
+    let ran = models
+        .iter()
+        .filter(|model| model.name.as_str() == station.model && model.version.to_string() == version);
+    ran.filter_map(verdicts).any(|words| words.get(1) == Some(&station.pass))
+}
+
+/// A model's words for pass and fail. `None` if the list has no room for such details.
+fn verdicts(model: &ModelInfo) -> Option<&[String]> {
+    let task = model.engine.as_ref()?.tasks.iter().find(|task| task.section == TaskInfo::PREDICT)?;
+    Some(&task.output.as_ref()?.verdicts)
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::{EngineInfo, TaskOutput, testing};
+
+    use super::*;
+
+    fn judging(words: &[&str]) -> ModelInfo {
+        let verdicts = words.iter().map(|word| (*word).to_owned()).collect();
+        let task = TaskInfo {
+            section: TaskInfo::PREDICT.to_owned(),
+            kind: String::new(),
+            settings: Vec::new(),
+            output: Some(TaskOutput { verdicts, ..TaskOutput::default() }),
+        };
+        let engine = EngineInfo { tasks: vec![task], ..EngineInfo::default() };
+        ModelInfo {
+            tasks: vec![Task::Predict],
+            engine: Some(engine.into()),
+            ..testing::model("part", ModelState::Ready)
+        }
+    }
+
+    #[test]
+    fn only_the_version_that_ran_can_invert_a_verdict() {
+        let station = StationConfig { model: "part".to_owned(), ..StationConfig::default() };
+        let swapped = [judging(&["NOK", "OK"])];
+        let version = swapped[0].version.to_string();
+        assert!(is_inverted(&station, &swapped, &version));
+        assert!(!is_inverted(&station, &swapped, "99"));
+        assert!(!is_inverted(&station, &[judging(&["OK", "NOK"])], &version));
+    }
+
+    #[test]
+    fn a_model_that_cannot_give_the_stations_verdicts_is_a_problem() {
+        let station = StationConfig { model: "part".to_owned(), ..StationConfig::default() };
+        assert_eq!(of_model(&station, &[judging(&["OK", "NOK"])], false), None);
+        assert_eq!(of_model(&station, &[], true), None);
+        for (model, words) in [
+            (testing::model("other", ModelState::Ready), "no node serves"),
+            (testing::model("part", ModelState::Ready), "takes no images"),
+            (judging(&[]), "gives no verdict"),
+            (judging(&["NOK", "OK"]), "says NOK or OK"),
+            (judging(&["good", "bad"]), "says good or bad"),
+        ] {
+            assert!(of_model(&station, &[model], false).unwrap().contains(words), "{words}");
+        }
     }
 }

@@ -11,10 +11,11 @@ use serde::Serialize;
 
 /// Whether refusals at this path have this form, also where nothing is served.
 pub fn is_ours(path: &str) -> bool {
-    path == "/v1" || path.starts_with("/v1/")
+    // The caller of a station needs `executed` and `retryable`, which this form lacks.
+    path == "/v1" || path.starts_with("/v1/") && !path.starts_with("/v1/stations")
 }
 
-/// Why there is no answer, in OpenAI's form: at every path that begins with /v1/.
+/// Why there is no answer, in OpenAI's form: at every path that begins with /v1/, except those of stations.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "OpenAiError")]
 pub struct Body<'a> {

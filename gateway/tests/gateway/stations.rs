@@ -1,0 +1,126 @@
+//! Who sees and triggers which station, and how a trigger fails.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use lineside_certs::ApiKeyOrder;
+use lineside_gateway::stations::{StationBackend, StationList, TriggerParams, unknown_station};
+use lineside_wire::{Fault, FaultCode};
+use prometheus_client::registry::Registry;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::{gate::Gate, keys::Office};
+
+/// The address of the camera and the PLC.
+const ADDRESS: &str = "10.0.0.9";
+
+/// One station, `press`, with the model `add`. A part that is called like a fault fails with it.
+pub(crate) struct Press;
+
+impl Press {
+    /// The gateway serves it until the result is dropped.
+    pub(crate) fn at(gate: &Gate) -> Arc<Self> {
+        let press = Arc::new(Self);
+        gate.services.set_stations(&press);
+        press
+    }
+
+    fn result(part: Option<&str>) -> Value {
+        let error = json!({"code": 1, "name": "camera_down", "message": ADDRESS});
+        json!({"station": "press", "number": 1, "part": part, "result": "error", "error": error})
+    }
+}
+
+impl StationBackend for Press {
+    fn list(&self, _deadline: Instant) -> BoxFuture<'_, StationList> {
+        let station = json!({
+            "name": "press", "member": "edge", "model": "add", "running": true, "trigger": "call",
+            "last": Self::result(None), "camera": {"source": ADDRESS}, "plc": {"address": ADDRESS}, "problems": [ADDRESS],
+        });
+        Box::pin(
+            async move { serde_json::from_value(json!({"stations": [station], "unreachable": []})).unwrap() },
+        )
+    }
+
+    fn trigger<'a>(
+        &'a self,
+        TriggerParams { station, part }: TriggerParams,
+        in_scope: &'a (dyn Fn(&str) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<Value, Fault>> {
+        let part = part.map(String::from);
+        let outcome = match FaultCode::ALL.iter().find(|code| part.as_deref() == Some(code.name())) {
+            _ if station != "press" || !in_scope("add") => Err(unknown_station(&station)),
+            Some(code) => Err(Fault::new(*code, "made up").retry_after_ms(5)),
+            None => Ok(Self::result(part.as_deref())),
+        };
+        Box::pin(async { outcome })
+    }
+
+    fn register_metrics(&self, _registry: &mut Registry) {}
+}
+
+async fn call(gate: &Gate, headers: &[(&str, &str)], method: &str, params: Value) -> Value {
+    let call = json!({"jsonrpc": "2.0", "id": 1, "method": method, "params": params});
+    gate.caller().await.post_with("/rpc", headers, call.to_string()).await.json()
+}
+
+#[tokio::test]
+async fn a_key_needs_the_model_for_a_station_and_the_cluster_for_its_addresses() {
+    let (gate, office) = (Gate::open(), Office::new());
+    let _press = Press::at(&gate);
+    for (model, method, sees_station, sees_address) in [
+        ("add", "cluster.members", true, true),
+        ("add", "models.list", true, false),
+        ("echo", "cluster.members", false, false),
+    ] {
+        let methods = ["infer", "models.statistics", method].map(str::to_owned).to_vec();
+        let order = ApiKeyOrder {
+            models: vec![model.to_owned()],
+            methods,
+            ..Office::order(&format!("{model}-{method}"))
+        };
+        let key = office.key(&order);
+        office.tell(&gate);
+        let headers = [("X-Api-Key", key.as_str())];
+        let list = call(&gate, &headers, "stations.list", json!({})).await;
+        let by_rpc = call(&gate, &headers, "stations.trigger", json!({"station": "press"})).await;
+        let by_route = gate.caller().await.post_with("/v1/stations/press/trigger", &headers, "").await;
+        assert_eq!(by_route.status, if sees_station { 200 } else { 404 });
+        for text in [list.to_string(), by_rpc.to_string(), by_route.text()] {
+            assert_eq!(
+                (text.contains("camera_down"), text.contains(ADDRESS)),
+                (sees_station, sees_address),
+                "{text}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_failed_trigger_never_invites_a_retry() {
+    let gate = Gate::open();
+    let _press = Press::at(&gate);
+    for (part, status) in [("BUSY", 409), ("LOST", 502), ("UNREACHABLE", 503)] {
+        let reply =
+            gate.caller().await.post("/v1/stations/press/trigger", json!({"part": part}).to_string()).await;
+        assert_eq!((reply.status, reply.header("retry-after")), (status, None), "{part}");
+        assert_eq!(reply.json()["retryable"], false, "{part}");
+        let response = call(&gate, &[], "stations.trigger", json!({"station": "press", "part": part})).await;
+        assert_eq!(response["error"]["data"]["retryable"], false, "{response}");
+    }
+}
+
+#[tokio::test]
+async fn a_part_is_a_number_or_a_text_and_any_other_body_is_rejected() {
+    let gate = Gate::open();
+    let _press = Press::at(&gate);
+    let trigger =
+        async |body: &str| gate.caller().await.post("/v1/stations/press/trigger", body.to_owned()).await;
+    for body in [r#"{"part":7}"#, r#"{"part":"7"}"#] {
+        assert_eq!(trigger(body).await.json()["part"], "7");
+    }
+    for body in [r#"{"part":-1}"#, r#"{"prat":7}"#, "7"] {
+        assert_eq!(trigger(body).await.status, 400, "{body}");
+    }
+}
