@@ -36,7 +36,7 @@ struct Row {
 }
 
 /// What only the gateway says, about requests that no node has seen.
-const OF_THE_GATEWAY: [(&str, u16, &str, &str); 19] = [
+const OF_THE_GATEWAY: [(&str, u16, &str, &str); 21] = [
     (
         "UNAUTHENTICATED",
         401,
