@@ -98,8 +98,6 @@ def test_a_timer_inspects_without_a_caller(line, web):
 def test_a_frozen_image_of_a_good_part_is_an_error_and_shows_in_status(line, web):
     assert line.inspect("freezing") == Part(0).verdict
     web.scenes["freezing"].is_frozen = True
-    # The image at which it freezes is still new.
-    line.trigger("freezing")
     result = line.trigger("freezing")
     assert (result["result"], result["error"]["name"]) == ("error", "frozen_image")
     line.wait_until(lambda: any("freezing" in row and "frozen" in row for row in line.run("status").stdout.split("\n\n")))

@@ -62,6 +62,10 @@ impl Shared {
         self.update(|feed| feed.publish(frame))
     }
 
+    pub(crate) fn publish_snapshot(&self, frame: Frame) -> bool {
+        self.update(|feed| feed.publish_snapshot(frame))
+    }
+
     pub(crate) fn fail(&self, error: CameraError) {
         self.update(|feed| feed.fail(error));
     }

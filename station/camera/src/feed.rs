@@ -16,6 +16,10 @@ pub(crate) struct Feed {
     allow_frozen: bool,
     /// The last usable image. It outlives a restart, after which a frozen camera sends it again.
     last: Option<Frame>,
+    /// The instant after which `last` is known to be taken.
+    taken_after: Option<Instant>,
+    /// When the last snapshot was requested, repeated or not.
+    last_snapshot: Option<Instant>,
     /// One for each caller that still waits.
     requests: Vec<(Instant, oneshot::Sender<Result<Frame, CameraError>>)>,
     error: Option<CameraError>,
@@ -26,7 +30,16 @@ pub(crate) struct Feed {
 impl Feed {
     pub(crate) fn new(allow_frozen: bool) -> Self {
         let error = Some(CameraError::Starting);
-        Self { allow_frozen, last: None, requests: Vec::new(), error, frames: 0, restarts: 0 }
+        Self {
+            allow_frozen,
+            last: None,
+            taken_after: None,
+            last_snapshot: None,
+            requests: Vec::new(),
+            error,
+            frames: 0,
+            restarts: 0,
+        }
     }
 
     pub(crate) fn request(&mut self, after: Instant) -> Reply {
@@ -34,7 +47,7 @@ impl Feed {
         self.requests.retain(|(_, sender)| !sender.is_closed());
         match (&self.error, &self.last) {
             (Some(error), _) => drop(sender.send(Err(error.clone()))),
-            (None, Some(last)) if last.arrived >= after => drop(sender.send(Ok(last.clone()))),
+            (None, Some(last)) if self.taken_after >= Some(after) => drop(sender.send(Ok(last.clone()))),
             (None, _) => self.requests.push((after, sender)),
         }
         reply
@@ -45,8 +58,19 @@ impl Feed {
         self.requests.iter().filter(|(_, sender)| !sender.is_closed()).map(|(after, _)| *after).min()
     }
 
-    /// Takes an image, and returns whether it is usable.
+    /// Takes an image of a stream, and returns whether it is usable.
     pub(crate) fn publish(&mut self, frame: Frame) -> bool {
+        self.accept(Some(frame.arrived), frame)
+    }
+
+    /// Takes a snapshot, and returns whether it is usable.
+    pub(crate) fn publish_snapshot(&mut self, frame: Frame) -> bool {
+        // The camera may have frozen at any time since the snapshot before, so a difference proves no later instant.
+        let before = self.last_snapshot.replace(frame.arrived);
+        self.accept(if self.allow_frozen { Some(frame.arrived) } else { before }, frame)
+    }
+
+    fn accept(&mut self, taken_after: Option<Instant>, frame: Frame) -> bool {
         if let Some(last) = self.last.as_ref().filter(|last| !self.allow_frozen && last.bytes == frame.bytes)
         {
             if frame.arrived.saturating_duration_since(last.arrived) >= FROZEN_AFTER {
@@ -54,10 +78,10 @@ impl Feed {
             }
             return false;
         }
-        for (_, sender) in self.requests.extract_if(.., |(after, _)| frame.arrived >= *after) {
+        for (_, sender) in self.requests.extract_if(.., |(after, _)| taken_after >= Some(*after)) {
             drop(sender.send(Ok(frame.clone())));
         }
-        (self.last, self.error) = (Some(frame), None);
+        (self.last, self.taken_after, self.error) = (Some(frame), taken_after, None);
         self.frames += 1;
         true
     }
@@ -142,6 +166,20 @@ mod tests {
         let mut reply = feed.request(10);
         feed.publish("a", 900);
         assert_eq!(result(&mut reply), "a");
+    }
+
+    #[test]
+    fn snapshot_counts_only_if_it_differs_from_one_after_the_request() {
+        for (second, expected) in [("b", "frozen"), ("c", "c")] {
+            let mut feed = TestFeed::new(false);
+            let mut reply = feed.request(100);
+            for (bytes, ms) in [("b", 100), (second, 600)] {
+                assert_eq!(result(&mut reply), "waiting");
+                let arrived = feed.1 + Duration::from_millis(ms);
+                feed.0.publish_snapshot(Frame { bytes: bytes.into(), media_type: "image/png", arrived });
+            }
+            assert_eq!(result(&mut reply), expected);
+        }
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(crate) async fn read(
                 return drain(&mut response, Splitter::multipart(), pace, config.timeout, shared).await;
             }
             Content::Snapshot(frame) => {
-                if !shared.publish(frame) {
+                if !shared.publish_snapshot(frame) {
                     sleep(REPEAT_INTERVAL).await;
                 }
             }
