@@ -265,6 +265,11 @@ impl Machine {
             self.result = None;
         }
         // A trigger that was never seen low may have risen long ago, for a part that is gone.
+        if (before.trigger, signals.trigger) == (None, Some(true)) {
+            // It may also be a new part's, and the PLC would take the earlier verdict for the response.
+            self.fail(ErrorCode::PlcLost, now);
+            return self.withdraw(ErrorCode::PlcLost);
+        }
         if (before.trigger, signals.trigger) != (Some(false), Some(true)) {
             return;
         }

@@ -119,6 +119,21 @@ fn trigger_that_is_high_at_a_start_or_reconnection_is_no_edge() {
 }
 
 #[test]
+fn trigger_that_is_no_edge_never_meets_an_earlier_verdict() {
+    for has_verdict in [true, false] {
+        let mut station = TestStation::inferring();
+        if has_verdict {
+            station.predict(1, PASS);
+        }
+        station.plc(false, false, 7);
+        station.handle(Input::PlcReconnected);
+        station.plc(true, false, 8);
+        station.predict(1, PASS);
+        assert_eq!((station.error(), station.seen().3), (Some(ErrorCode::PlcLost), 7));
+    }
+}
+
+#[test]
 fn only_a_complete_and_sure_pass_is_ok() {
     for (finding, expected) in [
         (PASS, Outcome::Ok),
