@@ -6,7 +6,7 @@ check: fmt deny alerts
     target/debug/lineside runtime install
     # By itself: models yield to all else that computes, and some stories count what nodes get done.
     cargo test --workspace
-    tests/side-by-side "brokers engine netns" "lint real package page compat upstreams wasm released"
+    tests/side-by-side "brokers engine netns client" "lint real package page compat upstreams wasm station released"
 
 # Formatting.
 fmt:
@@ -100,12 +100,22 @@ wasm *args="":
     cargo test --workspace --no-run --quiet
     tests/wasm/run {{args}}
 
+# Stations with pymodbus as the PLC and an RTSP stream, while a node is killed and the camera freezes. Arguments go to pytest.
+station *args="":
+    cargo test --workspace --no-run --quiet
+    LINESIDE_STATION_TRIGGERS=2000 tests/station/run {{args}}
+
+# The Python client and the QUIC example, against a cluster that loses a gateway. Arguments go to pytest.
+client *args="":
+    cargo test --workspace --no-run --quiet
+    tests/client/run {{args}}
+
 # What worked with each release must still work: names, answers and data directories.
 released *args="":
     cargo test --workspace --no-run --quiet
     tests/released/run {{args}}
 
-# Packages for machines without a compiler and without internet, in target/package: an archive with install.sh, and a .deb.
+# Packages in target/package: archive, .deb, wheel, container image, Compose file, Helm chart and the Python client's wheel.
 # Arguments are of deploy/package/build, such as `--machine aarch64`.
 package *args="":
     deploy/package/build {{args}}
@@ -122,11 +132,12 @@ release:
     cargo run --release -- demo --exit
     BINARY=target/release/lineside tests/package/run
     BINARY=target/release/lineside tests/wasm/run
+    tests/release/run containers reproducible source
     {{ just_executable() }} bench gateway --instructions --check
 
 # The fuzz targets, a minute each. Needs cargo-fuzz and a nightly toolchain.
 fuzz seconds="60":
-    cd tests/fuzz && for target in frame message serve token identity enrolment jsonrpc oip openai upstream prediction model gguf table bmp tool_calls pipeline wasm_result; do seeds=seeds/$(echo $target | sed s/serve/frame/); mkdir -p corpus/$target && cargo +nightly fuzz run --fuzz-dir . $target corpus/$target $seeds -- -max_total_time={{seconds}} || exit 1; done
+    cd tests/fuzz && for target in frame message serve token identity enrolment jsonrpc oip openai upstream prediction model gguf table bmp tool_calls pipeline wasm_result modbus camera; do seeds=seeds/$(echo $target | sed s/serve/frame/); mkdir -p corpus/$target && cargo +nightly fuzz run --fuzz-dir . $target corpus/$target $seeds -- -max_total_time={{seconds}} || exit 1; done
 
 # Fetches published models into models/real, a repository to serve (380 MB). Arguments name some of them.
 models *args="":
