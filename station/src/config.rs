@@ -93,6 +93,10 @@ impl StationConfig {
                 problem: format!("cannot be used: {why}; {remedy}"),
             });
         }
+        // Encoding, the network and decoding take a frame or more, so without a delay the image precedes the trigger.
+        let problem = "must be set for an RTSP camera, whose images are old when they arrive; measure their age, \
+                       often 100ms to 400ms";
+        check(!self.camera.is_rtsp() || !self.camera_delay.is_zero(), "camera_delay", problem)?;
         self.trigger.validate()
     }
 

@@ -144,8 +144,8 @@ def has_ended(process):
 
 def test_ffmpeg_shows_no_password_and_ends_when_its_member_is_killed(stream, models, tmp_path):
     stations = [
-        station("right", stream.relay.url("locked", f"{USER}:{quote(PASSWORD)}@")),
-        station("wrong", stream.relay.url("locked", f"{USER}:{SECRET}-old@")),
+        station("right", stream.relay.url("locked", f"{USER}:{quote(PASSWORD)}@"), camera_delay="100ms"),
+        station("wrong", stream.relay.url("locked", f"{USER}:{SECRET}-old@"), camera_delay="100ms"),
     ]
     stream.show(Part(7, is_bad=True))
     with Line(tmp_path, stations, models=models) as line:

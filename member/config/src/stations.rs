@@ -67,7 +67,7 @@ impl Table for StationConfig {
         "CA file (PEM) for HTTPS, found like the password file. \"auto\" uses the system's CAs."
         camera_delay: "a time, for example \"80ms\"";
         "How old an image can be when it arrives. The first image that arrives this long after the trigger
-        is used. Too short a delay shows the previous part."
+        is used. Too short a delay shows the previous part. An RTSP camera needs one."
         camera_timeout(camera.timeout): "a time from 100ms to 24h";
         "Time without an image after which the connection or the program is started again."
         camera_allow_frozen(camera.allow_frozen): "true or false";

@@ -72,6 +72,12 @@ impl CameraConfig {
         self.url.as_ref().or(self.command.first()).map(|text| redact(text)).unwrap_or_default()
     }
 
+    /// Whether it is an RTSP stream.
+    #[must_use]
+    pub fn is_rtsp(&self) -> bool {
+        matches!(self.source(), Ok(Source::Rtsp(_)))
+    }
+
     pub(crate) fn source(&self) -> Result<Source<'_>, Problem> {
         let source = match (&self.url, self.command.split_first()) {
             (Some(url), None) => parse(url)?,

@@ -6,6 +6,7 @@ fn station(trigger: TriggerConfig) -> StationConfig {
         member: "edge".to_owned(),
         model: "seals".to_owned(),
         camera: CameraConfig { url: Some("rtsp://cam/1".to_owned()), ..CameraConfig::default() },
+        camera_delay: MILLISECOND,
         trigger,
         ..StationConfig::default()
     }
@@ -36,6 +37,7 @@ fn mistakes_are_rejected_by_key() {
         (StationConfig { member: String::new(), ..call() }, "member"),
         (StationConfig { deadline: MINUTE + MILLISECOND, ..call() }, "deadline"),
         (StationConfig { camera_delay: call().deadline, ..call() }, "camera_delay"),
+        (StationConfig { camera_delay: Duration::ZERO, ..call() }, "camera_delay"),
         (StationConfig { pass: "all right".to_owned(), ..call() }, "pass"),
         (StationConfig { fail: "OK".to_owned(), ..call() }, "fail"),
         (StationConfig { camera: CameraConfig::default(), ..call() }, "camera"),

@@ -99,7 +99,7 @@ fn a_pushed_station_reads_only_secrets() {
 fn a_password_is_neither_shown_nor_quoted() {
     for camera in ["camera = 'rtsp://a:hunter2@cam/1'", "camera_command = ['grab', 'rtsp://a:hunter2@cam/1']"]
     {
-        let loaded = read(&format!("{STATION}{camera}")).unwrap();
+        let loaded = read(&format!("{STATION}{camera}\ncamera_delay = '80ms'")).unwrap();
         let shown = format!("{} {}", show_text(&loaded, Style::Plain), show_json(&loaded));
         assert!(shown.contains("cam/1") && !shown.contains("hunter2"), "{shown}");
     }
