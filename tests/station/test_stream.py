@@ -15,7 +15,8 @@ from line import PROGRAM, Line, Plc, PlcServer, modbus_client, modbus_server, st
 from parts import Part
 
 TRIGGERS = int(os.environ.get("LINESIDE_STATION_TRIGGERS", 100))
-CAMERA_DELAY_S = 0.2
+# Far above the age of a frame, also while other suites keep the cores busy: an older frame shows the part before.
+CAMERA_DELAY_S = 0.4
 
 
 @pytest.fixture(scope="module")
