@@ -571,7 +571,9 @@ test("a page of a listed origin streams a chat, and one of another origin cannot
 });
 
 test("the dashboard and the alerts ask for metrics that there are", async () => {
-  const there = await (await fetch(`${cluster.http("press")}/metrics`)).text();
+  // This cluster has no station. The reference is generated from a member that runs one.
+  const ofStations = readFileSync(join(ROOT, "docs/reference/metrics.md"), "utf8").match(/lineside_station_\w+/g);
+  const there = (await (await fetch(`${cluster.http("press")}/metrics`)).text()) + ofStations.join("\n");
   for (const file of ["deploy/config/grafana.json", "deploy/config/alerts.yml"]) {
     const named = readFileSync(join(ROOT, file), "utf8").match(/lineside_\w+/g) ?? [];
     // Only a gateway with HTTPS has a certificate for it.
