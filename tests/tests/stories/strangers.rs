@@ -178,8 +178,12 @@ async fn of_two_copies_of_a_disk_the_one_that_stays_gets_work_as_soon_as_the_oth
 
 /// Copies a disk, as it is.
 fn copy_directory(from: &std::path::Path, to: &std::path::Path) {
-    let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap();
-    assert!(copied.success());
+    // A running member renames its temporary files, and `cp` fails on one that it has listed and cannot find.
+    let copy = || {
+        drop(std::fs::remove_dir_all(to));
+        std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success()
+    };
+    assert!((0..20).any(|_| copy()), "cannot copy {}", from.display());
     std::fs::remove_dir_all(to.join("run")).unwrap();
 }
 
