@@ -229,7 +229,7 @@ def test_a_repeated_request_gets_the_result_of_the_serving_version(default_mosqu
         (tmp_path / "next").rename(tmp_path / "models/add/2")
         press.wait_until(lambda: press.call("/v2/models/add/infer", json.loads(add(1, 2)))["model_version"] == "2")
         # Repeats are compared with the gateway's list of models, which follows the node a moment later.
-        press.wait_until(lambda: (listed := press.fetch("/v2/models/add")) and "2" in listed.json()["versions"])
+        press.wait_until(lambda: press.fetch("/v2/models/add/versions/2/ready"))
         assert [ask(), ask()] == [("2", 2)] * 2
         sender.close()
 
@@ -253,9 +253,8 @@ def test_a_repeated_request_is_one_job_until_the_settings_change(default_mosquit
         settings = tmp_path / "models/color/model.toml"
         settings.write_text(settings.read_text().replace('ok = ["green"]', 'ok = ["red"]'))
         press.wait_until(lambda: press.post("/v2/models/color/predict", red).json().get("verdict") == "OK")
-        press.wait_until(lambda: ask()[0] == "OK")
-        stored = press.stored()
-        assert ask() == ("OK", stored)
+        # Once the gateway lists the new settings, repeats are one job again.
+        press.wait_until(lambda: (first := ask())[0] == "OK" and ask() == first)
         sender.close()
 
 

@@ -25,7 +25,7 @@ use lineside_gateway_core::{
     headers, models,
 };
 use lineside_jobs::{Answer, Job, Outcome, Owner, Request, Runner, Work};
-use lineside_wire::{EngineInfo, ModelInfo, TaskInfo};
+use lineside_wire::{EngineInfo, ModelInfo, ModelState, TaskInfo};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{Jobs, auto_route, now, webhook};
@@ -157,6 +157,11 @@ impl Models for ServedModels<'_> {
     }
 
     fn identity(&self, model: &str) -> Option<String> {
+        // The list follows the nodes: a version that it shows as loading may serve already.
+        let loads = |listed: &ModelInfo| listed.name.as_str() == model && listed.state == ModelState::Loading;
+        if self.0.models_for(model).iter().any(loads) {
+            return None;
+        }
         self.with(model, |served| {
             // The models of a pipeline's steps change without it, and an upstream's files are unknown.
             let engine = served
