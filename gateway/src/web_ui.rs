@@ -12,6 +12,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
 const IMAGE: &str = "image/svg+xml";
+const PNG: &str = "image/png";
 
 /// What a browser may do for the page: run its files, ask this gateway, and show pictures that somebody chose. Texts never
 /// become markup, whatever the page's code does with them.
@@ -24,12 +25,12 @@ const MODULES: &str = "<!-- modules -->";
 
 macro_rules! files {
     ($($name:literal: $media:ident),* $(,)?) => {
-        [$(($name, $media, include_str!(concat!("../web/", $name)))),*]
+        [$(($name, $media, include_bytes!(concat!("../web/", $name)).as_slice())),*]
     };
 }
 
 /// Each file with its name and type. The first is the page itself, at `/`.
-const FILES: [(&str, &str, &str); 29] = files![
+const FILES: [(&str, &str, &[u8]); 39] = files![
     "index.html": HTML,
     "page.css": STYLE,
     "icon.svg": IMAGE,
@@ -42,8 +43,18 @@ const FILES: [(&str, &str, &str); 29] = files![
     "zh.js": SCRIPT,
     "health.js": SCRIPT,
     "chart.js": SCRIPT,
+    "overview.js": SCRIPT,
     "parts.js": SCRIPT,
-    "now.js": SCRIPT,
+    "part.js": SCRIPT,
+    "records.js": SCRIPT,
+    "figure.js": SCRIPT,
+    "resource.js": SCRIPT,
+    "widgets.js": SCRIPT,
+    "login.js": SCRIPT,
+    "keys.js": SCRIPT,
+    "upload.js": SCRIPT,
+    "versions.js": SCRIPT,
+    "trend.js": SCRIPT,
     "machines.js": SCRIPT,
     "models.js": SCRIPT,
     "try.js": SCRIPT,
@@ -61,6 +72,24 @@ const FILES: [(&str, &str, &str); 29] = files![
     "upstreams.js": SCRIPT,
 ];
 
+macro_rules! samples {
+    ($($name:literal: $path:literal),* $(,)?) => {
+        [$(($name, PNG, include_bytes!(concat!("../../models/samples/", $path)).as_slice())),*]
+    };
+}
+
+/// A good and a bad part for each sample model. A browser fetches one only when somebody tries it.
+const SAMPLES: [(&str, &str, &[u8]); 4] = samples![
+    "surface-defects-ok.png": "surface-defects/ok-00.png",
+    "surface-defects-nok.png": "surface-defects/scratch-00.png",
+    "tray-inspection-ok.png": "tray-inspection/good.png",
+    "tray-inspection-nok.png": "tray-inspection/scratched.png",
+];
+
+fn all_files() -> impl Iterator<Item = (&'static str, &'static str, &'static [u8])> {
+    FILES.into_iter().chain(SAMPLES)
+}
+
 /// A file as it is sent.
 struct File {
     media: &'static str,
@@ -71,14 +100,14 @@ struct File {
 }
 
 impl File {
-    fn new(media: &'static str, text: &str) -> Self {
-        let hash = digest(&SHA256, text.as_bytes());
+    fn new(media: &'static str, contents: &[u8]) -> Self {
+        let hash = digest(&SHA256, contents);
         let tag: String = hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
         let mut packer = GzEncoder::new(Vec::new(), Compression::best());
-        packer.write_all(text.as_bytes()).expect("writing to memory does not fail");
+        packer.write_all(contents).expect("writing to memory does not fail");
         Self {
             media,
-            plain: Bytes::copy_from_slice(text.as_bytes()),
+            plain: Bytes::copy_from_slice(contents),
             packed: packer.finish().expect("writing to memory does not fail").into(),
             tag: HeaderValue::try_from(format!("\"{tag}\"")).expect("digits are legal"),
         }
@@ -86,7 +115,7 @@ impl File {
 }
 
 /// Each is packed when it is first asked for, which takes a millisecond at most.
-static PACKED: [OnceLock<File>; FILES.len()] = [const { OnceLock::new() }; FILES.len()];
+static PACKED: [OnceLock<File>; FILES.len() + SAMPLES.len()] = [const { OnceLock::new() }; _];
 
 /// The page itself, or the file of it that the path names.
 ///
@@ -94,14 +123,13 @@ static PACKED: [OnceLock<File>; FILES.len()] = [const { OnceLock::new() }; FILES
 /// 404: there is no such file.
 pub(crate) fn file(head: &Parts) -> Result<HttpResponse, Rejection> {
     let name = head.uri.path().trim_end_matches('/').rsplit('/').next().filter(|name| !name.is_empty());
-    let at = name.map_or(Some(0), |name| FILES.iter().position(|(own, ..)| *own == name));
-    let at = at.ok_or_else(|| {
+    let found = all_files().enumerate().find(|(_, (own, ..))| name.is_none_or(|name| name == *own));
+    let (at, (_, media, contents)) = found.ok_or_else(|| {
         Rejection::new(StatusCode::NOT_FOUND, "NOT_FOUND", "the web UI has no file of this name; open /")
     })?;
-    let (_, media, text) = FILES[at];
     let File { media, plain, packed, tag } = PACKED[at].get_or_init(|| match at {
-        0 => File::new(media, &text.replace(MODULES, &modules())),
-        _ => File::new(media, text),
+        0 => File::new(media, String::from_utf8_lossy(contents).replace(MODULES, &modules()).as_bytes()),
+        _ => File::new(media, contents),
     });
     let headers = [
         (header::ETAG, tag.clone()),
@@ -144,8 +172,8 @@ mod tests {
 
     use super::*;
 
-    /// All that a browser fetches for the page, in bytes: it comes within a moment over a factory's radio, too.
-    const PACKED_BYTES_MAX: usize = 100_000;
+    /// All that a browser fetches for the page, sample images included, in bytes: it comes within a moment over a factory's radio, too.
+    const PACKED_BYTES_MAX: usize = 150_000;
 
     fn get(path: &str, headers: &[(HeaderName, &str)]) -> Result<HttpResponse, Rejection> {
         let mut request = http::Request::get(path);
@@ -157,16 +185,18 @@ mod tests {
 
     #[test]
     fn the_page_is_small_and_names_all_its_modules() {
-        let bytes: usize = (0..FILES.len())
-            .map(|at| {
-                let path = if at == 0 { "/".to_owned() } else { format!("/page/{}", FILES[at].0) };
+        let bytes: usize = all_files()
+            .enumerate()
+            .map(|(at, (name, ..))| {
+                let path = if at == 0 { "/".to_owned() } else { format!("/page/{name}") };
                 assert_eq!(get(&path, &[]).expect("it is there").status, StatusCode::OK, "{path}");
                 PACKED[at].get().expect("it was asked for").packed.len()
             })
             .sum();
         assert!(bytes < PACKED_BYTES_MAX, "{bytes} bytes");
         let page = std::str::from_utf8(&PACKED[0].get().expect("it was asked for").plain).expect("a text");
-        for (name, media, text) in FILES {
+        for (name, media, contents) in FILES {
+            let text = std::str::from_utf8(contents).expect("a text");
             assert!(media != SCRIPT || page.contains(&format!("/page/{name}\"")), "{name}");
             assert!(!text.contains("https://") && !text.contains("//cdn"), "{name} names another host");
         }

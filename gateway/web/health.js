@@ -34,6 +34,9 @@ export const levelOf = ({ severity, about }) => (severity === "problem" && !PASS
 /** @param {import("./live.js").Diagnostic} diagnostic */
 const needsAttention = ({ severity, about }) => severity === "problem" || !INTENDED.includes(about);
 
+/** @param {number[]} numbers */
+export const total = (numbers) => numbers.reduce((sum, n) => sum + n, 0);
+
 /** @param {import("./live.js").Row} row */
 export const isPresent = (row) => row.state === "alive" || row.state === "suspect";
 
@@ -136,10 +139,19 @@ export function findings(news, { t, time, until, share }, now) {
   for (const diagnostic of news.diagnostics.filter(needsAttention)) {
     const { about, member, model, message } = diagnostic;
     if (covered.has(`${about}/${member ?? model ?? ""}`)) continue;
-    found.push({ level: levelOf(diagnostic), what: heading(diagnostic, t), why: message, at: member });
+    found.push({ level: levelOf(diagnostic), what: qualityHeading(diagnostic, news.parts, t) ?? heading(diagnostic, t), why: message, at: member });
   }
   // Sorting keeps the order of what is as bad.
   return found.sort((a, b) => Number(b.level === "bad") - Number(a.level === "bad"));
+}
+
+/** @param {import("./live.js").Diagnostic} diagnostic @param {import("./live.js").PartCounts[]} parts @param {import("./en.js").Texts} t */
+function qualityHeading({ about, model, message }, parts, t) {
+  if (about !== "quality") return undefined;
+  // A diagnostic has a field for the model, but names its station only in the text.
+  const rows = parts.filter((row) => row.model === model && row.warning);
+  const row = rows.find(({ station }) => station && message.split(/[^\w.-]+/).includes(station)) ?? rows.find(({ station }) => !station);
+  return row?.warning && `${row.station ?? row.model}: ${t.warnings[row.warning] ?? t.attention}`;
 }
 
 /** @param {import("./live.js").Diagnostic} diagnostic @param {import("./en.js").Texts} t */

@@ -3,8 +3,8 @@
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { heading, levelOf } from "./health.js";
-import { call, changed, link, news } from "./live.js";
-import { trouble } from "./parts.js";
+import { call, changed, isLoggedIn, link, news } from "./live.js";
+import { choice, table, trouble } from "./widgets.js";
 import { t, time } from "./words.js";
 
 /** How often the list is asked for at most, while jobs change, in milliseconds. */
@@ -42,15 +42,11 @@ export function view() {
     h("div", { class: "title" }, h("h1", null, t.jobs)),
     h("p", { class: "small" }, t.jobsWhy),
     ...news.diagnostics.filter((one) => SUBJECTS.includes(one.about)).map(diagnostic),
-    h(
-      "div",
-      { class: "choice", role: "group", "aria-label": t.result },
-      ...["", ...STATES].map((one) => h("button", { "aria-pressed": String(one === status), onclick: () => choose(one) }, one ? name(one) : t.all)),
-    ),
+    choice(t.result, ["", ...STATES].map((one) => [one, one ? name(one) : t.all]), status, choose),
     isMissing() ? h("p", null, t.noJobsHere) : trouble(error),
     trouble(refused),
     missing.length > 0 && h("p", { class: "small" }, t.missing(missing.join(", "))),
-    jobs && (jobs.length > 0 ? list(jobs) : h("p", null, t.noJobs)),
+    jobs && (jobs.length > 0 ? table(t.jobs, [t.created, t.model, t.result, t.attempts, ""], jobs.map(row)) : h("p", { class: "empty" }, t.noJobs)),
   ];
 }
 
@@ -90,30 +86,20 @@ function choose(wanted) {
   look();
 }
 
-/** @param {any[]} all */
-function list(all) {
-  const heads = [t.created, t.model, t.result, t.attempts, ""];
-  return h(
-    "table",
-    { class: "list", "aria-label": t.jobs },
-    h("thead", null, h("tr", null, ...heads.map((head) => h(head ? "th" : "td", head ? { scope: "col" } : null, head)))),
-    h("tbody", null, ...all.flatMap((job) => [row(job, heads), opened.id === job.id && more(job, heads.length)])),
-  );
-}
-
-/** @param {any} job @param {string[]} heads */
-function row(job, heads) {
+/** @param {any} job */
+function row(job) {
   const isOver = ["succeeded", "failed", "canceled"].includes(job.status);
   const cells = [
     h("button", { class: "link", "aria-expanded": String(opened.id === job.id), onclick: () => open(job.id) }, time(Date.parse(job.created_at))),
     job.model,
     [shape(LEVELS[job.status]), " ", name(job.status), job.queue_position > 0 && h("span", { class: "small" }, " ", t.ahead(job.queue_position))],
     job.attempts,
-    isOver
-      ? job.status !== "succeeded" && h("button", { class: "quiet", onclick: () => act("jobs.retry", job.id) }, t.retry)
-      : h("button", { class: "quiet", onclick: () => act("jobs.cancel", job.id) }, t.cancel),
+    isLoggedIn() &&
+      (isOver
+        ? job.status !== "succeeded" && h("button", { class: "quiet", onclick: () => act("jobs.retry", job.id) }, t.retry)
+        : h("button", { class: "quiet", onclick: () => act("jobs.cancel", job.id) }, t.cancel)),
   ];
-  return h("tr", { key: job.id }, ...cells.map((cell, at) => h("td", { "data-name": heads[at] }, cell)));
+  return { key: job.id, cells, more: opened.id === job.id && more(job.id) };
 }
 
 /** @param {string} id */
@@ -129,21 +115,15 @@ async function read(own) {
   changed();
 }
 
-/** @param {any} job @param {number} columns */
-function more({ id }, columns) {
+/** @param {string} id */
+function more(id) {
   const { output, error: problem, failures = [] } = opened.document ?? {};
-  return h(
-    "tr",
-    { key: `${id} more`, class: "more" },
-    h(
-      "td",
-      { colspan: columns },
-      h("p", null, h("code", null, id)),
-      problem && h("p", null, problem),
-      ...failures.map((/** @type {any} */ one) => h("p", { class: "small" }, `${one.attempt}. ${time(Date.parse(one.at))} ${one.reason}`)),
-      output && h("pre", { tabindex: "0" }, JSON.stringify(output, null, 1).slice(0, 4000)),
-    ),
-  );
+  return [
+    h("p", null, h("code", null, id)),
+    problem && h("p", null, problem),
+    ...failures.map((/** @type {any} */ one) => h("p", { class: "small" }, `${one.attempt}. ${time(Date.parse(one.at))} ${one.reason}`)),
+    output && h("pre", { tabindex: "0" }, JSON.stringify(output, null, 1).slice(0, 4000)),
+  ];
 }
 
 /** @param {string} method @param {string} id */

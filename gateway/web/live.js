@@ -11,10 +11,16 @@
  * @typedef {{name: string, version: string, state: string, reason?: string, inputs: Tensor[], outputs: Tensor[],
  *   slots: number, tasks?: string[], engine?: any}} Model
  * @typedef {{name: string, calls: number[], failed: number[], rate: number, calls_now: number, failed_now: number,
- *   p99_us: number, verdicts?: Record<string, number>}} Activity
+ *   p99_us: number}} Activity
+ * @typedef {{model: string, station?: string, ok: number[], nok: number[], unsure: number[], error: number[],
+ *   warning?: string}} PartCounts
+ * @typedef {{used: number, total: number}} Space
+ * @typedef {{node: string, cores?: number, cpu?: number, memory?: Space, disk?: Space, rate?: number, share?: number}} Usage
+ * @typedef {{logged_in: boolean, name?: string, id?: string, models: string[],
+ *   keys?: {here: boolean, hosts?: {name: string, http?: string}[]}}} Caller
  * @typedef {{number: number, id: string, at: number, route: string, model?: string, node?: string, attempts: number,
  *   queue_us: number, run_us: number, total_us: number, status: number, code?: string, message?: string,
- *   kept?: boolean, source?: string, reason?: string}} Request
+ *   kept?: boolean, verdict?: string, source?: string, reason?: string}} Request
  * @typedef {{unit: string, limit: number, used: number}} Budget
  * @typedef {{name: string, protocol: string, state: string, latency_us?: number, results: Record<string, number>,
  *   budgets: Budget[], problem?: string, budget_problem?: string}} Upstream
@@ -25,7 +31,7 @@
  * @typedef {{severity: string, about: string, member?: string, model?: string, message: string}} Diagnostic
  * @typedef {{at: number, membersAt: number, may: string[], members: Members | null, models: Model[],
  *   activity: Record<string, Activity>, diagnostics: Diagnostic[], requests: number, jobs: number,
- *   upstreams: {upstreams: Upstream[], routes: Route[]}}} News
+ *   upstreams: {upstreams: Upstream[], routes: Route[]}, parts: PartCounts[], machines: Usage[], caller: Caller | null}} News
  */
 
 /** An answer that says why there is none. */
@@ -59,7 +65,7 @@ export const news = nothingYet();
 /** @returns {News} */
 function nothingYet() {
   // Without a prototype: a model may have the name of what every other object has, such as `constructor`.
-  return { at: 0, membersAt: 0, may: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0, upstreams: { upstreams: [], routes: [] } };
+  return { at: 0, membersAt: 0, may: [], members: null, models: [], activity: Object.create(null), diagnostics: [], requests: 0, jobs: 0, upstreams: { upstreams: [], routes: [] }, parts: [], machines: [], caller: null };
 }
 
 /** How the connection is. */
@@ -162,7 +168,7 @@ export function watch() {
 /** A browser does not say why it got no WebSocket: a request does. */
 async function again() {
   try {
-    const answer = await fetch("/v2", { headers: headers(), cache: "no-store", signal: AbortSignal.timeout(SILENCE) });
+    const answer = await fetch("/v2", { headers: keyHeader(key()), cache: "no-store", signal: AbortSignal.timeout(SILENCE) });
     // Somebody has logged in meanwhile.
     if (socket) return;
     if (answer.status === 401) {
@@ -192,6 +198,7 @@ function receive(message) {
       // What another key let the page see goes with it.
       Object.assign(news, nothingYet());
       Object.assign(link, { lost: 0, needsKey: false, tries: 0, opened: link.opened + 1 });
+      identify();
     }
     clockAhead = Date.now() - result.at;
     const { activity, ...others } = result;
@@ -200,6 +207,7 @@ function receive(message) {
     if (others.members) news.membersAt = result.at;
     if (activity) {
       news.activity = nothingYet().activity;
+      news.parts = activity.parts ?? [];
       for (const one of activity.models) news.activity[one.name] = one;
     }
     changed();
@@ -209,6 +217,11 @@ function receive(message) {
   waiting.delete(message.id);
   if (message.error) call?.reject(new Refused(message.error));
   else call?.resolve(message.result);
+}
+
+async function identify() {
+  news.caller = await call("auth.whoami").catch(() => null);
+  changed();
 }
 
 /** Calls a method of the gateway. @param {string} method @param {any} [params] @returns {Promise<any>} */
@@ -221,17 +234,15 @@ export function call(method, params) {
   });
 }
 
-/** @param {Record<string, string>} [more] @returns {Record<string, string>} */
-function headers(more) {
-  return key() ? { ...more, "X-Api-Key": key() } : { ...more };
-}
+/** @param {string} apiKey @returns {Record<string, string>} */
+const keyHeader = (apiKey) => (apiKey ? { "X-Api-Key": apiKey } : {});
 
 /**
  * Sends a request, and gives the answer if it is a good one.
  * @param {string} path @param {RequestInit & {headers?: Record<string, string>}} [options] @returns {Promise<Response>}
  */
-export async function ask(path, options = {}) {
-  const answer = await fetch(path, { ...options, headers: headers(options.headers), cache: "no-store" });
+export async function ask(path, options = {}, apiKey = key()) {
+  const answer = await fetch(path, { ...options, headers: { ...options.headers, ...keyHeader(apiKey) }, cache: "no-store" });
   if (answer.ok) return answer;
   const text = await answer.text();
   let body;
@@ -243,7 +254,8 @@ export async function ask(path, options = {}) {
   throw new Refused({ ...body, status: answer.status });
 }
 
-/** Whether the caller may do this: a method's name. @param {string} method */
-export function may(method) {
-  return news.may.includes(method);
-}
+/** With a key, or with a client certificate. */
+export const isLoggedIn = () => Boolean(key() || news.caller?.logged_in);
+
+/** Whether the caller has this right. No change is offered without a login, even where the gateway would allow it. @param {string} method */
+export const may = (method) => isLoggedIn() && news.may.includes(method);

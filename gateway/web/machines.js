@@ -3,8 +3,8 @@
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { findings, isPresent, machineState } from "./health.js";
-import { call, changed, may, news, now } from "./live.js";
-import { command, facts, state, trouble } from "./parts.js";
+import { call, changed, isLoggedIn, may, news, now } from "./live.js";
+import { command, confirmButton, confirmation, facts, state, trouble } from "./widgets.js";
 import * as words from "./words.js";
 
 const { t } = words;
@@ -17,10 +17,6 @@ const CORDON = "member.cordon";
 const UNDRAIN = "member.undrain";
 const DRAIN = "member.drain";
 
-/** The machine that somebody is about to shut down. */
-let leaving = "";
-/** The one that was not, in the end: its button has the focus again. */
-let spared = "";
 /** What came of the last order to a machine. @type {{node: string, error?: unknown}} */
 let ordered = { node: "" };
 
@@ -35,7 +31,7 @@ export function view() {
       "div",
       { class: "title" },
       h("h1", null, t.machineCount(present)),
-      h("button", { class: "main", "aria-expanded": String(joining.isOpen), onclick: openJoining }, t.addMachine),
+      isLoggedIn() && h("button", { class: "main", "aria-expanded": String(joining.isOpen), onclick: openJoining }, t.addMachine),
     ),
     joining.isOpen && joinPanel(rows),
     h("ul", { class: "map" }, ...[...rows].sort(byPresence).map(machine)),
@@ -65,6 +61,7 @@ function machine(row) {
       h("span", { class: "word" }, /** @type {Record<string, any>} */ (t)[word]),
     ),
     ...found.map(({ what, why, command: mends }) => h("div", { class: "finding" }, h("p", null, h("strong", null, what), " ", why), mends && command(mends))),
+    isPresent(row) && usageOf(node),
     member && isPresent(row) && loadOf(member, row.role === "node"),
     member &&
       facts(
@@ -84,6 +81,21 @@ function modelsOf(member) {
   const served = new Set(member.models.filter((model) => model.state === "READY").map((model) => model.name));
   const all = new Set(member.models.map((model) => model.name));
   return served.size === all.size ? words.number(all.size) : `${served.size} / ${all.size}`;
+}
+
+/** A member of an earlier release reports none. @param {string} node */
+function usageOf(node) {
+  const { cpu, cores, memory, disk, share } = news.machines.find((one) => one.node === node) ?? {};
+  /** @param {string} name @param {number} value @param {string} text */
+  const gauge = (name, value, text) => h("div", null, h("dt", null, name), h("dd", null, h("span", null, text), h("meter", { value, "aria-label": name })));
+  /** @param {string} name @param {import("./live.js").Space} [space] */
+  const spaceGauge = (name, space) => space && gauge(name, space.used / (space.total || 1), `${words.size(space.used)} / ${words.size(space.total)}`);
+  const gauges = [
+    cpu !== undefined && gauge("CPU", cpu, `${words.share(cpu)}${cores ? ` · ${t.cores(cores)}` : ""}`),
+    spaceGauge(t.memory, memory),
+    spaceGauge(t.disk, disk),
+  ];
+  return gauges.some(Boolean) && h("dl", { class: "gauges" }, gauges, gauge(t.workShare, share ?? 0, share === undefined ? "–" : words.share(share)));
 }
 
 /** @param {import("./live.js").Member} member @param {boolean} isNode */
@@ -115,39 +127,15 @@ function actions(row, member, isHere) {
         (member.cordoned
           ? may(UNDRAIN) && h("button", { key: CORDON, class: "quiet", onclick: () => order(row, UNDRAIN) }, t.undrain)
           : may(CORDON) && h("button", { key: CORDON, class: "quiet", onclick: () => order(row, CORDON) }, t.cordon)),
-      may(DRAIN) && leaving !== row.node && h("button", { key: DRAIN, class: "quiet", mount: spared === row.node && spare, onclick: () => askToLeave(row.node) }, t.drain),
+      may(DRAIN) && confirmButton(row.node, t.drain),
     ),
-    leaving === row.node &&
-      h(
-        "div",
-        { class: "ask", role: "group", "aria-label": t.drain },
-        h("p", null, t.drainAsk(row.name)),
-        h("button", { class: "danger", mount: focus, onclick: () => order(row, DRAIN) }, t.drainDo(row.name)),
-        h("button", { class: "quiet", onclick: () => askToLeave("") }, t.cancel),
-      ),
+    confirmation(row.node, t.drainAsk(row.name), t.drainDo(row.name), () => call(DRAIN, { node: row.node })),
     ordered.node === row.node && trouble(ordered.error),
   ];
 }
 
-/** @param {HTMLElement} element */
-const focus = (element) => element.focus();
-
-/** Gives the focus back once: the button is made anew whenever somebody comes to this view. @param {HTMLElement} element */
-function spare(element) {
-  spared = "";
-  focus(element);
-}
-
-/** @param {string} node */
-function askToLeave(node) {
-  spared = node ? "" : leaving;
-  leaving = node;
-  changed();
-}
-
 /** @param {import("./live.js").Row} row @param {string} method */
 async function order({ node }, method) {
-  leaving = "";
   ordered = { node };
   changed();
   try {

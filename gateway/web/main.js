@@ -4,35 +4,40 @@ import { shape } from "./chart.js";
 import { h, show } from "./dom.js";
 import { isPresent, machineState } from "./health.js";
 import * as jobs from "./jobs.js";
-import { changed, connect, key, link, logIn, news, now, onNews, watch } from "./live.js";
+import * as keys from "./keys.js";
+import { changed, connect, link, may, news, now, onNews, watch } from "./live.js";
+import { account, loginDialog, takeLogin } from "./login.js";
 import * as machines from "./machines.js";
 import * as models from "./models.js";
-import * as nowView from "./now.js";
-import { command } from "./parts.js";
+import * as overview from "./overview.js";
+import * as parts from "./parts.js";
 import * as requests from "./requests.js";
+import { sweep } from "./resource.js";
 import * as upstreams from "./upstreams.js";
 import { exact, t } from "./words.js";
 
-/** @type {Record<string, {title: string, view: (rest: string) => import("./dom.js").Child, isListed?: () => boolean}>} */
+/** @type {Record<string, {title: string, view: (rest: string, query: Record<string, string>) => import("./dom.js").Child, isListed?: () => boolean}>} */
 const VIEWS = {
-  now: { title: t.now, view: () => nowView.view(false) },
-  machines: { title: t.machines, view: machines.view },
+  overview: { title: t.overview, view: () => overview.view(false) },
+  parts: { title: t.parts, view: parts.view },
   models: { title: t.models, view: models.view },
   requests: { title: t.requests, view: requests.view },
   jobs: { title: t.jobs, view: jobs.view },
+  machines: { title: t.machines, view: machines.view },
   upstreams: { title: t.upstreams, view: upstreams.view, isListed: upstreams.exist },
+  keys: { title: t.keys, view: keys.view, isListed: () => may("keys.manage") },
 };
 
-/** The view for a display above the line: what `now` shows, as large as it goes. */
+/** The view for a display above the line: the overview, as large as it goes. */
 const WALL = "wall";
 
 const body = document.body;
-let isAsking = false;
 
 /** The view that the address names, and what it names in it. */
 function route() {
-  const [name, ...rest] = location.hash.slice(1).split("/");
-  return { name: Object.hasOwn(VIEWS, name) || name === WALL ? name : "now", rest: decoded(rest.join("/")) };
+  const [path, query] = location.hash.slice(1).split("?");
+  const [name, ...rest] = path.split("/");
+  return { name: Object.hasOwn(VIEWS, name) || name === WALL ? name : "overview", rest: decoded(rest.join("/")), query: Object.fromEntries(new URLSearchParams(query)) };
 }
 
 /** An address may have been typed: then a % can be just that. @param {string} text */
@@ -45,9 +50,9 @@ function decoded(text) {
 }
 
 function draw() {
-  const { name, rest } = route();
+  const { name, rest, query } = route();
   const isWall = name === WALL;
-  const [worst] = nowView.troubles();
+  const [worst] = overview.troubles();
   document.title = `${worst ? worst.what : isWall ? t.allWell : VIEWS[name].title} – Lineside`;
   body.className = isWall ? WALL : "";
   show(
@@ -56,13 +61,14 @@ function draw() {
     // Read aloud when it changes: the numbers beside it would never be silent.
     h("p", { key: "told", class: "unseen", role: "status" }, worst?.short ?? worst?.what ?? (news.at ? t.allWell : t.connecting)),
     !isWall && h("header", { key: "header" }, ...top(name)),
-    // `now` says it itself.
-    link.lost > 0 && !["now", WALL].includes(name) && h("p", { key: "lost", class: "lost" }, shape("bad"), " ", worst.what),
-    h("main", { key: "content", id: "content", tabindex: "-1", class: name }, isWall ? nowView.view(true) : VIEWS[name].view(rest)),
+    // The overview says it itself.
+    link.lost > 0 && !["overview", WALL].includes(name) && h("p", { key: "lost", class: "lost" }, shape("bad"), " ", worst.what),
+    h("main", { key: `content ${name}`, id: "content", tabindex: "-1", class: name }, isWall ? overview.view(true) : VIEWS[name].view(rest, query)),
     isWall && h("footer", { key: "wall" }, ...wallFooter()),
     !isWall && h("footer", { key: "footer" }, ...footer()),
-    (isAsking || link.needsKey) && loginDialog(),
+    loginDialog(),
   );
+  sweep();
 }
 
 /** @param {string} current */
@@ -70,7 +76,7 @@ function top(current) {
   const ailing = news.members?.members.filter((row) => ["warn", "bad"].includes(machineState(row).level)).length ?? 0;
   const listed = Object.entries(VIEWS).filter(([, { isListed }]) => isListed?.() ?? true);
   return [
-    h("a", { class: "brand", href: "#now" }, brand(), "Lineside"),
+    h("a", { class: "brand", href: "#overview" }, brand(), "Lineside"),
     h(
       "nav",
       { "aria-label": t.pages },
@@ -86,10 +92,8 @@ function top(current) {
     h(
       "div",
       { class: "tools" },
-      current === "now" && h("button", { class: "quiet wide", onclick: toWall }, t.fullScreen),
-      key()
-        ? h("button", { class: "quiet", onclick: logOut }, t.logOut)
-        : h("button", { class: "quiet", onclick: () => ask(true) }, t.logIn),
+      current === "overview" && h("button", { class: "quiet wide", onclick: toWall }, t.fullScreen),
+      account(),
     ),
   ];
 }
@@ -135,73 +139,8 @@ async function toWall() {
 }
 
 function leaveWall() {
-  location.hash = "now";
+  location.hash = "overview";
   if (document.fullscreenElement) document.exitFullscreen();
-}
-
-/** @param {boolean} wanted */
-function ask(wanted) {
-  isAsking = wanted;
-  draw();
-}
-
-function loginDialog() {
-  const input = h("input", { type: "password", name: "key", required: true, pattern: "\\s*lsk_[\\w\\-]+\\s*", title: "lsk_…", autocomplete: "off", spellcheck: "false", placeholder: "lsk_…" });
-  return h(
-    "dialog",
-    { key: "login", "aria-labelledby": "login-title", mount: (/** @type {HTMLDialogElement} */ it) => it.showModal(), onclose: closed },
-    h(
-      "form",
-      { onsubmit: submitKey },
-      h("h2", { id: "login-title" }, t.logIn),
-      h("p", null, link.needsKey ? (key() ? t.keyRefused : t.needsKey) : t.loginWhy),
-      h("label", null, t.apiKey, input),
-      h("p", { class: "small" }, t.keyPlace, " ", t.keyCommand),
-      command("lineside keys create --name me --method '*'"),
-      h(
-        "div",
-        { class: "actions" },
-        h("button", { class: "main" }, t.logIn),
-        !link.needsKey && h("button", { type: "button", class: "quiet", onclick: closeDialog }, t.cancel),
-      ),
-    ),
-  );
-}
-
-/** Closes the dialog that something is in, which gives the focus back. @param {Event} event */
-const closeDialog = ({ target }) => /** @type {Element} */ (target).closest("dialog")?.close();
-
-/** @param {Event} event */
-function closed({ target }) {
-  ask(false);
-  // Without a key there is nothing to see behind it.
-  const dialog = /** @type {HTMLDialogElement} */ (target);
-  if (dialog.isConnected && !dialog.open) dialog.showModal();
-}
-
-/** @param {SubmitEvent} event */
-function submitKey(event) {
-  event.preventDefault();
-  const data = new FormData(/** @type {HTMLFormElement} */ (event.target));
-  closeDialog(event);
-  isAsking = false;
-  logIn(String(data.get("key")).trim());
-  draw();
-}
-
-/** What the key let the page see goes with it. */
-function logOut() {
-  logIn("");
-  location.reload();
-}
-
-/** The address that `lineside up` prints has a login behind the `#`, which no server and no log ever sees. */
-function takeLogin() {
-  const found = /^#login=(lsk_[\w-]+)$/.exec(location.hash);
-  if (!found) return false;
-  history.replaceState(null, "", location.pathname + location.search);
-  logIn(found[1]);
-  return true;
 }
 
 /** The release that this page is of. */
@@ -225,13 +164,20 @@ onNews(() => {
     draw();
   });
 });
+let lastView = route().name;
 addEventListener("hashchange", () => {
   takeLogin();
+  requests.close();
   draw();
-  scrollTo(0, 0);
+  const { name } = route();
+  // A part opens over its gallery, which keeps its place.
+  if (name !== "parts" || lastView !== name) scrollTo(0, 0);
+  lastView = name;
 });
+// A file that misses its drop zone would replace the page.
+for (const type of ["dragover", "drop"]) addEventListener(type, (event) => /** @type {DragEvent} */ (event).dataTransfer?.types.includes("Files") && event.preventDefault());
 addEventListener("fullscreenchange", () => {
-  if (!document.fullscreenElement && route().name === WALL) location.hash = "now";
+  if (!document.fullscreenElement && route().name === WALL) location.hash = "overview";
 });
 // Times go on without news.
 setInterval(() => {

@@ -4,9 +4,12 @@ import { shape } from "./chart.js";
 import { h } from "./dom.js";
 import { byName, isPresent, modelState, serves } from "./health.js";
 import { call, changed, link, may, news } from "./live.js";
-import { facts, state, trouble } from "./parts.js";
 import { snippets } from "./snippets.js";
+import { trend } from "./trend.js";
 import { tryIt } from "./try.js";
+import { isArriving, samplesOffer, uploader } from "./upload.js";
+import { versions as versionTable } from "./versions.js";
+import { facts, state, trouble } from "./widgets.js";
 import * as words from "./words.js";
 
 const { t } = words;
@@ -37,9 +40,15 @@ export function view(name) {
         h("ul", null, ...wanted.map(([one, of]) => entry(one, of, one === name))),
         wanted.length === 0 && h("p", { class: "small" }, models.size === 0 ? t.noModels : t.noMatch),
       ),
-      h("article", { key: name, "aria-label": name }, versions ? details(name, versions) : h("p", { class: "small" }, name ? t.noMatch : t.choose)),
+      h("article", { key: name, "aria-label": name }, versions ? details(name, versions) : name ? h("p", { class: "small" }, isArriving(name) ? `${name}: ${t.loading}` : t.noMatch) : start(models.size)),
     ),
   ];
+}
+
+/** @param {number} models */
+function start(models) {
+  if (!may("repository.push")) return h("p", { class: "empty" }, models > 0 ? t.choose : t.uploadNeedsLogin);
+  return h("section", { class: "panel start" }, h("h2", null, t.addModel), uploader(""), models === 0 && samplesOffer());
 }
 
 /** @param {InputEvent} event */
@@ -80,8 +89,7 @@ async function look(name, versions) {
 /** @param {string} name @param {import("./live.js").Model[]} versions */
 function details(name, versions) {
   const { level, word, reason } = modelState(versions, news.activity[name], news.diagnostics);
-  const { info, error, done } = shown;
-  const engine = info?.engine;
+  const { info, error } = shown;
   const isServed = versions.some(serves);
   return [
     h("p", { class: "back" }, h("a", { href: "#models" }, "← ", t.models)),
@@ -100,9 +108,21 @@ function details(name, versions) {
     reason && h("p", { class: "finding" }, reason),
     trouble(shown.changes),
     trouble(error),
+    trend(name, versions.some((model) => model.tasks?.includes("predict"))),
+    h("section", { key: "versions", class: "panel versions" }, h("h3", null, t.versions), versionTable(name), may("repository.push") && uploader(name)),
     info && h("section", { key: "try", class: "panel try", "aria-label": t.tryIt }, h("h3", null, t.tryIt), isServed ? tryIt(info) : h("p", null, t.notNow)),
-    info && !engine?.text && h("section", { class: "tensors" }, tensors(t.takes, info.inputs), tensors(t.gives, info.outputs)),
-    h("section", null, h("h3", null, t.where), places(name)),
+    h("section", { key: "about", class: "panel about" }, about(name)),
+    info && isServed && h("section", { key: "code", class: "panel" }, h("h3", null, t.fromPrograms), snippets(info)),
+  ];
+}
+
+/** @param {string} name */
+function about(name) {
+  const { info, done } = shown;
+  const engine = info?.engine;
+  return [
+    info && !engine?.text && h("div", { class: "tensors" }, tensors(t.takes, info.inputs), tensors(t.gives, info.outputs)),
+    h("div", null, h("h3", null, t.where), places(name)),
     engine &&
       facts(
         [t.runsOn, `${engine.provider || "cpu"}, ${t.threads(engine.threads)}`],
@@ -110,7 +130,6 @@ function details(name, versions) {
         done !== undefined && [t.requests, t.done(words.number(done))],
         notes(engine).length > 0 && [t.findings, h("ul", null, ...notes(engine).map((text) => h("li", null, text)))],
       ),
-    info && isServed && h("section", null, h("h3", null, t.fromPrograms), snippets(info)),
   ];
 }
 

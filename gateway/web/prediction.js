@@ -2,7 +2,7 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
-import { digits, duration, number, t } from "./words.js";
+import { digits, duration, number, score as percent, t } from "./words.js";
 
 /**
  * Regions and tiles have no score. `results` has a pipeline's later predictions for the box, by step.
@@ -27,7 +27,7 @@ export function prediction({ verdict, reasons, labels, boxes, entities, anomaly,
     boxes?.length > 0 && h("p", null, t.found(boxes.length)),
     (found ?? labels)?.length === 0 && summaries.length === 0 && h("p", null, t.nothingFound),
     truncated && h("p", { class: "finding" }, boxes ? t.moreBoxes : t.textTruncated),
-    things?.length > 0 && scores(things),
+    things?.length > 0 && scores(things, (found ?? labels) ? undefined : digits),
     embedding && h("p", { class: "values" }, embedding.slice(0, SHOWN_MAX).map(digits).join("  "), ` … ${t.numbers(number(embedding.length))}`),
     steps && stepList(steps),
   );
@@ -40,9 +40,9 @@ export const allBoxes = (boxes) => boxes.flatMap((box) => [box, ...Object.values
 export const laterLabels = (box) => Object.values(box.results ?? {}).map(summary).filter(Boolean);
 
 /** One step's result in a few words; empty where it has only boxes or an embedding. @param {any} result @returns {string} */
-function summary({ labels, anomaly, outputs }) {
-  if (anomaly) return `${anomaly.anomalous ? t.anomalous : t.notAnomalous} ${digits(anomaly.score)}`;
-  if (labels?.length > 0) return `${labels[0].label ?? labels[0].index} ${digits(labels[0].score)}`;
+export function summary({ labels, anomaly, outputs }) {
+  if (anomaly) return `${anomaly.anomalous ? t.anomalous : t.notAnomalous} ${digits(anomaly.score)}${anomaly.threshold === undefined ? "" : ` (${t.threshold} ${digits(anomaly.threshold)})`}`;
+  if (labels?.length > 0) return `${labels[0].label ?? labels[0].index} ${percent(labels[0].score)}`;
   return outputs?.map((/** @type {any} */ { name, data }) => `${name} [${data?.slice(0, SHOWN_MAX).join(", ") ?? ""}${data?.length <= SHOWN_MAX ? "" : " …"}]`).join(", ") ?? "";
 }
 
@@ -65,14 +65,23 @@ function stepList(steps) {
 /** Which word means a good part is the model's own setting; these are the usual ones. @param {string} verdict */
 export const toneOf = (verdict) => (verdict === "OK" ? "good" : verdict === "NOK" ? "bad" : "");
 
-/** @param {{label?: string, index?: number, text?: string, score?: number}[]} things */
-export function scores(things) {
+/** Whether a pipeline's later steps passed a box, failed it, or gave no verdict. @param {Box} box */
+export function boxTone({ results = {} }) {
+  const tones = Object.values(results).flatMap(({ verdict }) => (verdict ? toneOf(verdict) : []));
+  return tones.includes("bad") ? "bad" : tones.length > 0 && tones.every(Boolean) ? "good" : "";
+}
+
+/**
+ * One logit makes the whole list one of logits.
+ * @param {{label?: string, index?: number, text?: string, score?: number}[]} things @param {(score: number) => string} [format]
+ */
+export function scores(things, format = things.some(({ score = 0 }) => score < 0 || score > 1) ? digits : percent) {
   return h(
     "ol",
     null,
     ...things.map(({ label, index, text, score }) => {
       const name = text === undefined ? (label ?? index) : `${text} (${label})`;
-      return h("li", null, h("span", null, name), score !== undefined && [h("meter", { min: 0, max: 1, value: Math.min(1, Math.max(0, score)), "aria-label": name }), h("span", null, digits(score))]);
+      return h("li", null, h("span", null, name), score !== undefined && [h("meter", { min: 0, max: 1, value: Math.min(1, Math.max(0, score)), "aria-label": name }), h("span", null, format(score))]);
     }),
   );
 }

@@ -2,9 +2,11 @@
 
 import { shape } from "./chart.js";
 import { h } from "./dom.js";
+import { blobOf } from "./figure.js";
 import { ask, call, changed, link, may, news } from "./live.js";
-import { trouble } from "./parts.js";
-import { duration, exact, t } from "./words.js";
+import { verdictTag } from "./records.js";
+import { table, trouble } from "./widgets.js";
+import { duration, exact, number as count, t } from "./words.js";
 
 /** When the lists are asked for again that did not come, in milliseconds. */
 const AGAIN = 5000;
@@ -28,11 +30,12 @@ let lists = { requests: [], errors: [] };
 /** @type {unknown} */
 let problem;
 
-/** The request that is looked at, by its number: its picture and its answer, where they are kept. @type {{number: number, picture?: string, body?: Blob, path?: string, answer?: any, error?: unknown}} */
-let opened = { number: 0 };
+/** The request that is looked at, by its list and number: its picture and its answer, where they are kept. @type {{key: string, picture?: string, body?: Blob, path?: string, answer?: any, error?: unknown}} */
+let opened = { key: "" };
 
 export function view() {
-  if (link.isOpen && !isAsked && (news.requests !== known || link.opened !== opening)) look();
+  // The lists hold still while a request is open.
+  if (link.isOpen && !isAsked && !opened.key && (news.requests !== known || link.opened !== opening)) look();
   const matches = (/** @type {import("./live.js").Request} */ request) => request.id.includes(wanted);
   const errors = lists.errors.filter(matches);
   const requests = lists.requests.filter(matches);
@@ -43,7 +46,7 @@ export function view() {
       h("h1", null, t.requests),
       h("input", { type: "search", placeholder: t.findRequest, "aria-label": t.findRequest, value: wanted, oninput: find, spellcheck: "false" }),
     ),
-    h("p", { class: "small" }, t.requestsWhy),
+    h("p", { class: "small", role: "status" }, opened.key ? t.requestsPaused : t.requestsWhy),
     trouble(problem),
     wanted && errors.length + requests.length === 0 && h("p", { role: "status" }, t.notFound),
     h("section", null, h("h2", null, t.lastErrors), errors.length > 0 ? list(t.lastErrors, errors) : !wanted && h("p", { class: "small" }, t.noErrors)),
@@ -62,7 +65,9 @@ async function look() {
   isAsked = true;
   try {
     const { requests, errors } = await call("requests.list", { after: Math.max(0, ...latest) });
-    lists = {
+    // One was opened meanwhile: these are asked for again when it is closed.
+    if (opened.key) known = -1;
+    else lists = {
       requests: [...requests, ...lists.requests].slice(0, KEPT_MAX),
       errors: [...errors, ...lists.errors].slice(0, KEPT_MAX),
     };
@@ -79,56 +84,68 @@ async function look() {
 /** @param {InputEvent} event */
 function find(event) {
   wanted = /** @type {HTMLInputElement} */ (event.target).value.trim();
+  close();
   changed();
 }
 
-/** The latest ones, and a button for the others. @param {string} label @param {import("./live.js").Request[]} requests */
+/** @typedef {import("./live.js").Request} Request */
+
+/** Equal errors are one group, at the place of the latest. @param {Request[]} requests */
+function grouped(requests) {
+  /** @type {Map<string | number, Request[]>} */
+  const groups = new Map();
+  for (const request of requests) {
+    const { number, status, model, route, code, message } = request;
+    const key = status < 400 ? number : JSON.stringify([model ?? route, status, code, message]);
+    groups.set(key, [...(groups.get(key) ?? []), request]);
+  }
+  return [...groups];
+}
+
+/** The latest ones, and a button for the others. @param {string} label @param {Request[]} requests */
 function list(label, requests) {
-  if (whole.has(label) || requests.length <= SHOWN) return table(label, requests);
+  const groups = grouped(requests);
+  const shown = whole.has(label) ? groups : groups.slice(0, SHOWN);
   const all = () => {
     whole.add(label);
     changed();
   };
-  return [table(label, requests.slice(0, SHOWN)), h("button", { class: "quiet", onclick: all }, t.showAll(requests.length))];
+  return [
+    table(label, [t.time, t.model, t.result, t.machine, t.tries, t.queue, t.ran, t.total], shown.map(([key, group]) => row(`${label} ${key}`, group))),
+    shown.length < groups.length && h("button", { class: "quiet", onclick: all }, t.showAll(groups.length)),
+  ];
 }
 
-/** @param {string} label @param {import("./live.js").Request[]} requests */
-function table(label, requests) {
-  const heads = [t.time, t.model, t.machine, t.result, t.tries, t.queue, t.ran, t.total];
-  return h(
-    "table",
-    { class: "list", "aria-label": label },
-    h("thead", null, h("tr", null, ...heads.map((head) => h("th", { scope: "col" }, head)))),
-    h("tbody", null, ...requests.flatMap((request) => [row(request, heads), opened.number === request.number && more(request, heads.length)])),
-  );
-}
-
-/** @param {import("./live.js").Request} request @param {string[]} heads */
-function row(request, heads) {
-  const { number, at, model, route, node, attempts, queue_us, run_us, total_us, status, code, source, reason } = request;
+/** @param {string} key @param {Request[]} group The latest first. */
+function row(key, group) {
+  const [request] = group;
+  const { at, model, route, node, attempts, queue_us, run_us, total_us, status, code, source, reason, verdict } = request;
   const name = news.members?.members.find((one) => one.node === node)?.name;
   // UPSTREAM/MODEL ran on no machine of this cluster. A local target has both a source and a machine.
   const answeredBy = [source !== "edge" && source, !source?.includes("/") && name].filter(Boolean);
-  const isGood = status < 400;
   const cells = [
-    h("button", { class: "link", "aria-expanded": String(opened.number === number), onclick: () => open(request) }, exact(at)),
+    h("button", { class: "link", "aria-expanded": String(opened.key === key), onclick: () => open(key, request) }, exact(at)),
     model ?? route,
+    status >= 400 ? [shape("fault"), " ", code ?? status, group.length > 1 && [" ", h("b", { class: "times" }, `×${count(group.length)}`)]] : verdict ? verdictTag(verdict) : t.succeeded,
     [answeredBy.join(" · ") || "–", reason && h("small", null, ` (${reason})`)],
-    [shape(isGood ? "good" : "bad"), " ", isGood ? t.succeeded : code ?? status],
     attempts || "–",
     run_us > 0 ? duration(queue_us) : "–",
     run_us > 0 ? duration(run_us) : "–",
     duration(total_us),
   ];
-  // On a narrow screen a row is a card, and each value has its name beside it.
-  return h("tr", { key: number }, ...cells.map((cell, at) => h("td", { "data-name": heads[at] }, cell)));
+  return { key, cells, more: opened.key === key && more(group) };
 }
 
-/** @param {import("./live.js").Request} request */
-async function open(request) {
-  const isOpen = opened.number === request.number;
+export function close() {
   if (opened.picture) URL.revokeObjectURL(opened.picture);
-  opened = { number: isOpen ? 0 : request.number };
+  opened = { key: "" };
+}
+
+/** @param {string} key @param {Request} request */
+async function open(key, request) {
+  const isOpen = opened.key === key;
+  close();
+  if (!isOpen) opened = { key };
   changed();
   if (isOpen || !request.kept || !may("requests.get")) return;
   const own = opened;
@@ -136,8 +153,7 @@ async function open(request) {
     const kept = await call("requests.get", { id: request.id });
     // Its picture would stay in memory.
     if (own !== opened) return;
-    const bytes = Uint8Array.from(atob(kept.body), (char) => char.charCodeAt(0));
-    const body = new Blob([bytes]);
+    const body = blobOf(kept.body);
     Object.assign(own, { path: kept.path, answer: kept.answer, body, picture: URL.createObjectURL(body) });
   } catch (error) {
     own.error = error;
@@ -145,23 +161,19 @@ async function open(request) {
   changed();
 }
 
-/** @param {import("./live.js").Request} request @param {number} columns */
-function more({ number, id, message }, columns) {
+/** @param {Request[]} group */
+function more(group) {
+  const [{ id, message }] = group;
   const { picture, path, answer, error } = opened;
-  return h(
-    "tr",
-    { key: `${number} more`, class: "more" },
-    h(
-      "td",
-      { colspan: columns },
-      h("p", null, h("code", null, id)),
-      message && h("p", null, message),
-      picture && h("figure", null, h("img", { src: picture, alt: t.picture })),
-      answer && h("pre", { tabindex: "0" }, JSON.stringify(answer, null, 1)),
-      picture && path && h("button", { class: "quiet", onclick: again }, t.again),
-      trouble(error),
-    ),
-  );
+  return [
+    h("p", null, h("code", null, id)),
+    message && h("p", null, message),
+    group.length > 1 && h("p", { class: "small" }, t.timesSince(group.length, exact(group[group.length - 1].at))),
+    picture && h("figure", null, h("img", { src: picture, alt: t.picture })),
+    answer && h("pre", { tabindex: "0" }, JSON.stringify(answer, null, 1)),
+    picture && path && h("button", { class: "quiet", onclick: again }, t.again),
+    trouble(error),
+  ];
 }
 
 async function again() {

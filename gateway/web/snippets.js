@@ -3,7 +3,7 @@
 import { h } from "./dom.js";
 import { changed, key } from "./live.js";
 import { quoted } from "./health.js";
-import { command } from "./parts.js";
+import { command } from "./widgets.js";
 import { DOCUMENTS, QUERY, TEXT, exampleRow, sectionOf } from "./tasks.js";
 import { t } from "./words.js";
 

@@ -5,8 +5,8 @@ import { ask, changed, news } from "./live.js";
 import { duration, t } from "./words.js";
 
 /**
- * What was tried, of the model that is shown. `stop` ends what runs; `picture` and `heatmap` are object URLs.
- * @typedef {{model: string, answer?: any, error?: unknown, took?: string, picture?: string, heatmap?: string, isBusy?: boolean, stop?: AbortController}} Try
+ * What was tried, of the model that is shown. `stop` ends what runs; `heatmap` is an object URL.
+ * @typedef {{model: string, answer?: any, error?: unknown, took?: string, picture?: import("./figure.js").Picture, heatmap?: string, isBusy?: boolean, stop?: AbortController}} Try
  */
 
 /** @type {Try} */
@@ -20,7 +20,7 @@ export function select(model) {
 /** @param {Try} next */
 function replace(next) {
   tried.stop?.abort();
-  for (const url of [tried.picture, tried.heatmap]) if (url) URL.revokeObjectURL(url);
+  for (const url of [tried.picture?.url, tried.heatmap]) if (url) URL.revokeObjectURL(url);
   tried = next;
 }
 
@@ -78,30 +78,3 @@ function sendByKey(event) {
 
 /** @param {string} [label] */
 export const runButton = (label = t.run) => h("div", { class: "actions" }, h("button", { class: "main", disabled: tried.isBusy }, tried.isBusy ? t.running : label));
-
-/**
- * An area that takes a file, dropped or chosen.
- * @param {{label: string, accept: string, isSmall: boolean}} look @param {(file: File) => void} send @param {...import("./dom.js").Child} children
- */
-export function dropArea({ label, accept, isSmall }, send, ...children) {
-  /** @param {Event} event */
-  const choose = ({ target }) => {
-    const input = /** @type {HTMLInputElement} */ (target);
-    if (input.files?.[0]) send(input.files[0]);
-    // The same file can be chosen again.
-    input.value = "";
-  };
-  return h(
-    "div",
-    {
-      class: `drop${isSmall ? " full" : ""}`,
-      ondragover: (/** @type {Event} */ event) => event.preventDefault(),
-      ondrop: (/** @type {DragEvent} */ event) => {
-        event.preventDefault();
-        if (event.dataTransfer?.files[0]) send(event.dataTransfer.files[0]);
-      },
-    },
-    h("label", { class: "choose" }, label, h("input", { type: "file", accept, onchange: choose })),
-    children,
-  );
-}

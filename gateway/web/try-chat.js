@@ -1,44 +1,78 @@
-/** Trying a language model: a question, and its streamed answer. */
+/** Trying a language model: a conversation, with streamed responses. */
 
 import { h } from "./dom.js";
 import { ask, changed } from "./live.js";
-import { run, textField, tried } from "./trial.js";
+import { run, tried } from "./trial.js";
+import { formData } from "./widgets.js";
 import { digits, t } from "./words.js";
 
+/** Exchanges that are kept, and sent as context. */
+const TURNS_MAX = 50;
+
+const TOKENS_MAX = 1000;
+
+/** @type {{model: string, turns: {question: string, answer: string}[]}} */
+let conversation = { model: "", turns: [] };
+
 /** @param {import("./live.js").Model} model */
-export function question(model) {
+export function chat(model) {
+  if (conversation.model !== model.name) conversation = { model: model.name, turns: [] };
+  const { turns } = conversation;
+  /** @param {SubmitEvent} event */
+  const onsubmit = (event) => {
+    const { question } = formData(event);
+    if (tried.isBusy || !question) return;
+    /** @type {HTMLFormElement} */ (event.target).reset();
+    write(model, question);
+  };
+  const messages = turns.flatMap(({ question, answer }) => [h("p", { class: "question" }, question), answer && h("p", { class: "answer" }, answer)]);
   return h(
     "form",
-    {
-      onsubmit: (/** @type {SubmitEvent} */ event) => {
-        event.preventDefault();
-        const data = new FormData(/** @type {HTMLFormElement} */ (event.target));
-        write(model, String(data.get("question")));
-      },
-    },
-    textField(t.question, "question", 3, "Why do bearings wear?"),
-    h("div", { class: "actions" }, tried.isBusy ? h("button", { key: "stop", type: "button", class: "quiet", onclick: () => tried.stop?.abort() }, t.stop) : h("button", { key: "ask", class: "main" }, t.send)),
-    tried.answer !== undefined && h("p", { class: "answer", "aria-busy": String(Boolean(tried.isBusy)) }, tried.answer),
+    { onsubmit },
+    turns.length > 0 && h("div", { key: "log", class: "conversation", role: "log", tabindex: "0", "aria-label": t.conversation, "aria-busy": String(Boolean(tried.isBusy)) }, h("div", null, messages)),
+    h("label", { key: "question" }, t.question, h("textarea", { name: "question", rows: 2, required: true, placeholder: t.exampleQuestion, onkeydown: sendByEnter })),
+    h(
+      "div",
+      { key: "actions", class: "actions" },
+      tried.isBusy ? h("button", { key: "stop", type: "button", class: "quiet", onclick: () => tried.stop?.abort() }, t.stop) : h("button", { key: "ask", class: "main" }, t.send),
+      turns.length > 0 && h("button", { key: "new", type: "button", class: "quiet", onclick: startOver }, t.newConversation),
+    ),
   );
 }
 
-/** @param {import("./live.js").Model} model @param {string} text */
-function write(model, text) {
+/** Shift and Enter is a line break, and an input method's Enter ends its word. @param {KeyboardEvent} event */
+function sendByEnter(event) {
+  if (event.key !== "Enter" || event.shiftKey || event.isComposing) return;
+  event.preventDefault();
+  /** @type {HTMLTextAreaElement} */ (event.target).form?.requestSubmit();
+}
+
+function startOver() {
+  conversation.turns = [];
+  run(async () => {});
+}
+
+/** @param {import("./live.js").Model} model @param {string} question */
+function write(model, question) {
   const { chats } = model.engine.text;
-  const body = { model: model.name, stream: true, max_tokens: 400, ...(chats ? { messages: [{ role: "user", content: text }] } : { prompt: text }) };
+  // Chat templates want the roles in turn, so a question that got no answer is left out.
+  const earlier = conversation.turns.filter(({ answer }) => answer).slice(1 - TURNS_MAX);
+  const messages = [...earlier.flatMap((turn) => [{ role: "user", content: turn.question }, { role: "assistant", content: turn.answer }]), { role: "user", content: question }];
+  const body = { model: model.name, stream: true, max_tokens: TOKENS_MAX, ...(chats ? { messages } : { prompt: question }) };
+  const turn = { question, answer: "" };
+  conversation.turns = [...earlier, turn];
   return run(async (own, signal) => {
-    own.answer = "";
-    const answer = await ask(chats ? "/v1/chat/completions" : "/v1/completions", { method: "POST", body: JSON.stringify(body), signal });
+    const response = await ask(chats ? "/v1/chat/completions" : "/v1/completions", { method: "POST", body: JSON.stringify(body), signal });
     let began = 0;
     let tokens = 0;
-    for await (const event of events(answer)) {
+    for await (const event of events(response)) {
       const [choice] = event.choices ?? [];
       const piece = choice?.delta?.content ?? choice?.text;
       if (event.error) throw new Error(event.error.message);
       if (!piece) continue;
       began ||= performance.now();
       tokens += 1;
-      own.answer += piece;
+      turn.answer += piece;
       own.took = t.tokens(tokens, tokens > 1 ? digits((tokens - 1) / ((performance.now() - began) / 1000)) : "–");
       changed();
     }

@@ -1,11 +1,11 @@
 /** Trying a tabular model on CSV or JSON, pasted or from a file. */
 
 import { h } from "./dom.js";
-import { state } from "./parts.js";
+import { dropArea, state } from "./widgets.js";
 import { prediction, toneOf } from "./prediction.js";
 import { exampleRow } from "./tasks.js";
-import { dropArea, pathOf, post, run, runButton, submits, textField, tried } from "./trial.js";
-import { digits, number, t } from "./words.js";
+import { pathOf, post, run, runButton, submits, textField, tried } from "./trial.js";
+import { number, score as percent, t } from "./words.js";
 
 /** Rows of a result that are shown: the page is redrawn every second. */
 const ROWS_MAX = 200;
@@ -26,7 +26,7 @@ export function table(model) {
     { onsubmit: submits((own, data) => send(own, String(data.get("rows")))) },
     textField(t.rows, "rows", 4, example),
     runButton(),
-    dropArea({ label: t.dropTable, accept: ".csv,.tsv,.txt,.json", isSmall: true }, (file) => run((own) => send(own, file))),
+    dropArea({ label: t.dropTable, accept: ".csv,.tsv,.txt,.json", isSmall: true }, ([file]) => run((own) => send(own, file))),
     tried.answer?.rows && prediction(tried.answer, results(tried.answer.rows)),
   );
 }
@@ -46,7 +46,7 @@ function results(rows) {
       null,
       h("th", { scope: "row" }, at + 1),
       h("td", null, label ?? index ?? (values ?? [value]).join("  ")),
-      hasScores && h("td", null, score !== undefined && digits(score)),
+      hasScores && h("td", null, score !== undefined && percent(score)),
       hasVerdicts && h("td", null, toneOf(verdict) ? state(toneOf(verdict), verdict) : verdict),
     );
   return [

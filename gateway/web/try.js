@@ -1,10 +1,10 @@
 /** Trying a model: the form for its task. */
 
 import { h } from "./dom.js";
-import { trouble } from "./parts.js";
+import { trouble } from "./widgets.js";
 import { sectionOf } from "./tasks.js";
 import { select, tried } from "./trial.js";
-import { question } from "./try-chat.js";
+import { chat } from "./try-chat.js";
 import { picture } from "./try-image.js";
 import { table } from "./try-table.js";
 import { tensors } from "./try-tensors.js";
@@ -15,6 +15,6 @@ const FORMS = new Map([["predict", picture], ["classify", classify], ["rerank", 
 /** @param {import("./live.js").Model} model */
 export function tryIt(model) {
   select(model.name);
-  const form = model.engine?.text ? question : (FORMS.get(sectionOf(model)) ?? tensors);
+  const form = model.engine?.text ? chat : (FORMS.get(sectionOf(model)) ?? tensors);
   return [form(model), trouble(tried.error), tried.took && h("p", { class: "small" }, tried.took)];
 }

@@ -2,7 +2,7 @@
 
 import { h } from "./dom.js";
 import { news } from "./live.js";
-import { state, trouble } from "./parts.js";
+import { state, table, trouble } from "./widgets.js";
 import { duration, number, share, size, t } from "./words.js";
 
 /** The level and the word of each state. @type {Map<string, [string, string]>} */
@@ -30,7 +30,10 @@ export function view() {
   ];
 }
 
-/** @typedef {{cells: import("./dom.js").Child[], problems: (string | undefined)[]}} TableRow */
+/** @typedef {import("./widgets.js").TableRow} TableRow */
+
+/** @param {(string | undefined)[]} messages */
+const problems = (...messages) => messages.some(Boolean) && messages.map((message) => message && trouble({ message }));
 
 /** @param {import("./live.js").Upstream} upstream @returns {TableRow} */
 function upstreamRow({ name, protocol, state: word, latency_us, results, budgets, problem, budget_problem }) {
@@ -42,7 +45,7 @@ function upstreamRow({ name, protocol, state: word, latency_us, results, budgets
     number(total(results) - (results.ok ?? 0) - (results.cancelled ?? 0)),
     budgets.length > 0 ? budgets.map((one) => h("div", null, budget(one))) : "–",
   ];
-  return { cells, problems: [problem, budget_problem] };
+  return { cells, more: problems(problem, budget_problem) };
 }
 
 /** @param {import("./live.js").Budget} budget */
@@ -54,7 +57,7 @@ function budget({ unit, used, limit }) {
 /** @param {import("./live.js").Route} route @param {import("./live.js").Target} target @returns {TableRow} */
 function targetRow({ model, requests }, { name, when, responses, failures, comparisons, disagreements, problem }) {
   const cells = [model, name, when.join(", ") || "–", part(total(responses), requests), number(failures), part(disagreements, comparisons)];
-  return { cells, problems: [problem] };
+  return { cells, more: problems(problem) };
 }
 
 /** @param {number} count @param {number} whole */
@@ -62,19 +65,3 @@ const part = (count, whole) => (whole > 0 ? `${number(count)} / ${number(whole)}
 
 /** @param {Record<string, number>} counts */
 const total = (counts) => Object.values(counts).reduce((sum, count) => sum + count, 0);
-
-/** @param {string} label @param {string[]} heads @param {TableRow[]} rows */
-function table(label, heads, rows) {
-  /** @param {TableRow} row */
-  const lines = ({ cells, problems }) => [
-    // On a narrow screen a row is a card, and each value has its name beside it.
-    h("tr", null, ...cells.map((cell, at) => h("td", { "data-name": heads[at] }, cell))),
-    problems.map((message) => message && h("tr", { class: "more" }, h("td", { colspan: heads.length }, trouble({ message })))),
-  ];
-  return h(
-    "table",
-    { class: "list", "aria-label": label },
-    h("thead", null, h("tr", null, ...heads.map((head) => h("th", { scope: "col" }, head)))),
-    h("tbody", null, rows.map(lines)),
-  );
-}

@@ -24,12 +24,16 @@ const whole = format({ maximumFractionDigits: 0 });
 const one = format({ maximumFractionDigits: 1 });
 const three = format({ maximumSignificantDigits: 3 });
 const short = format({ notation: "compact", maximumFractionDigits: 1 });
-const percent = format({ style: "percent", maximumFractionDigits: 1 });
-const clock = new Intl.DateTimeFormat(tag, { hourCycle: "h23", hour: "2-digit", minute: "2-digit" });
+const hours = new Intl.DateTimeFormat(tag, { hourCycle: "h23", hour: "2-digit", minute: "2-digit" });
 const clockWithSeconds = new Intl.DateTimeFormat(tag, { hourCycle: "h23", hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const dayWithSeconds = new Intl.DateTimeFormat(tag, { hourCycle: "h23", day: "numeric", month: "short", hour: "2-digit", minute: "2-digit", second: "2-digit" });
 const day = new Intl.DateTimeFormat(tag, { hourCycle: "h23", day: "numeric", month: "short", hour: "2-digit", minute: "2-digit" });
+const dayOfWeek = new Intl.DateTimeFormat(tag, { weekday: "short" });
+const full = new Intl.DateTimeFormat(tag, { hourCycle: "h23", dateStyle: "medium", timeStyle: "medium" });
 const relative = new Intl.RelativeTimeFormat(tag, { numeric: "auto" });
+
+export const MINUTE = 60_000;
+export const HOUR = 60 * MINUTE;
 
 /** A number of things: all digits as long as they are few. @param {number} n */
 export const number = (n) => (n < 100_000 ? whole : short).format(n);
@@ -37,8 +41,14 @@ export const number = (n) => (n < 100_000 ? whole : short).format(n);
 /** @param {number} n */
 export const rate = (n) => (n < 10 ? one : n < 100_000 ? whole : short).format(n);
 
-/** @param {number} part */
-export const share = (part) => percent.format(part);
+/** A share that is neither nothing nor all never reads as 0 % or 100 %. @param {number} part @returns {string} */
+export function share(part) {
+  if (part > 0 && part < 0.001) return `<\u00a0${share(0.001)}`;
+  return `${one.format(100 * (part < 1 ? Math.min(part, 0.999) : part))}\u00a0%`;
+}
+
+/** A probability as a share, and a logit as it is. @param {number} n */
+export const score = (n) => (n >= 0 && n <= 1 ? share(Math.min(0.999, Math.max(n, Number.MIN_VALUE))) : digits(n));
 
 /** Any number to three digits. @param {number} n */
 export const digits = (n) => three.format(n);
@@ -50,24 +60,38 @@ export function duration(us) {
   return `${one.format(us / 1_000_000)} s`;
 }
 
+const UNITS = ["B", "KB", "MB", "GB", "TB"];
+
 /** @param {number} bytes */
 export function size(bytes) {
-  const unit = ["B", "KB", "MB", "GB"].findIndex((_, at) => bytes < 1024 ** (at + 1) || at === 3);
-  return `${(unit < 2 ? whole : one).format(bytes / 1024 ** unit)} ${["B", "KB", "MB", "GB"][unit]}`;
+  const unit = UNITS.findIndex((_, at) => bytes < 1024 ** (at + 1) || at === UNITS.length - 1);
+  return `${(unit < 2 ? whole : one).format(bytes / 1024 ** unit)} ${UNITS[unit]}`;
 }
 
 /** @param {number} at */
-const isToday = (at) => Math.abs(now() - at) < 12 * 3_600_000;
+const isToday = (at) => Math.abs(now() - at) < 12 * HOUR;
 
 /** The time of day, with the day where it is another one. @param {number} at */
-export const time = (at) => (isToday(at) ? clock : day).format(at);
+export const time = (at) => (isToday(at) ? hours : day).format(at);
 
 /** The same to the second. @param {number} at */
 export const exact = (at) => (isToday(at) ? clockWithSeconds : dayWithSeconds).format(at);
 
+/** @param {number} at */
+export const clock = (at) => hours.format(at);
+
+/** @param {number} at */
+export const weekday = (at) => dayOfWeek.format(at);
+
+/** @param {number} at */
+export const dateTime = (at) => full.format(at);
+
+/** As a `datetime-local` field has it. @param {number} at */
+export const localTime = (at) => new Date(at - new Date(at).getTimezoneOffset() * MINUTE).toISOString().slice(0, 16);
+
 /** "in 29 days". @param {number} at */
 export function until(at) {
-  const hours = (at - now()) / 3_600_000;
-  if (Math.abs(hours) < 1) return relative.format(Math.round(hours * 60), "minute");
-  return Math.abs(hours) < 48 ? relative.format(Math.round(hours), "hour") : relative.format(Math.round(hours / 24), "day");
+  const left = (at - now()) / HOUR;
+  if (Math.abs(left) < 1) return relative.format(Math.round(left * 60), "minute");
+  return Math.abs(left) < 48 ? relative.format(Math.round(left), "hour") : relative.format(Math.round(left / 24), "day");
 }

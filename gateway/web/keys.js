@@ -1,0 +1,106 @@
+/** Keys: the cluster's API keys, created and revoked on the CA host. */
+
+import { h } from "./dom.js";
+import { call, changed, may, news } from "./live.js";
+import { loginHint } from "./login.js";
+import { expire, resource } from "./resource.js";
+import { command, confirmation, confirmButton, focus, formData, state, table, trouble } from "./widgets.js";
+import { dateTime, t, until } from "./words.js";
+
+/** How often the list is loaded, in milliseconds. */
+const EVERY = 5000;
+
+/** Lifetimes to choose from, in days. */
+const DAYS = [1, 30, 90];
+
+/** @type {Record<string, [string, string]>} */
+const STATES = { live: ["good", t.valid], expired: ["idle", t.expired], revoked: ["idle", t.revoked] };
+
+/** @type {{isOpen?: boolean, isBusy?: boolean, created?: {key: string, name: string, expires: number | null}, error?: unknown}} */
+let form = {};
+
+/** @typedef {import("./resource.js").Resource} Resource */
+
+export function view() {
+  const heading = h("h1", null, t.keys);
+  if (!may("keys.manage")) return [h("div", { class: "title" }, heading), loginHint(t.keysNeedLogin)];
+  const { here, hosts = [] } = news.caller?.keys ?? {};
+  if (!here) return [h("div", { class: "title" }, heading), news.caller && elsewhere(hosts)];
+  const list = resource("keys", EVERY, () => call("keys.list"));
+  // A secret is gone when its view is left: the list is then loaded anew.
+  if (!list.data && form.created) form = {};
+  const keys = list.data?.keys ?? [];
+  return [
+    h("div", { class: "title" }, heading, h("button", { class: "main", "aria-expanded": String(Boolean(form.isOpen)), onclick: () => setForm({ isOpen: !form.isOpen }) }, t.newKey)),
+    form.isOpen && creation(list),
+    form.created && secret(form.created),
+    trouble(form.error ?? list.error),
+    keys.length > 0 ? table(t.keys, [t.name, t.state, t.models, t.rights, t.expires, ""], keys.map((/** @type {any} */ one) => row(one, list))) : list.data && h("div", { class: "empty" }, h("p", null, t.noKeys)),
+  ];
+}
+
+/** @param {typeof form} next */
+function setForm(next) {
+  form = next;
+  changed();
+}
+
+/** @param {{name: string, http?: string}[]} hosts */
+function elsewhere(hosts) {
+  const links = hosts.map(({ name, http }) => h("p", null, h("b", null, name), " ", http && h("a", { href: `${location.protocol}//${http}/#keys` }, t.openPage)));
+  return h("div", { class: "empty" }, h("p", null, t.keysElsewhere), links, command("lineside keys create --name NAME"));
+}
+
+/** @param {Resource} list */
+function creation(list) {
+  return h(
+    "form",
+    { key: "creation", class: "panel row", onsubmit: (/** @type {SubmitEvent} */ event) => create(formData(event), list) },
+    h("label", null, t.name, h("input", { name: "name", required: true, maxlength: 48, autocomplete: "off", spellcheck: "false", mount: focus })),
+    h("label", null, t.joinWhat, h("select", { name: "role" }, h("option", { value: "client" }, t.roleClient), h("option", { value: "operator" }, t.roleOperator))),
+    h("label", null, t.models, h("input", { name: "models", placeholder: news.caller?.models.join(", "), autocomplete: "off", spellcheck: "false" })),
+    h("label", null, t.validFor, h("select", { name: "days" }, h("option", { value: "" }, t.upToAYear), DAYS.map((days) => h("option", { value: String(days) }, t.days(days))))),
+    h("button", { class: "main", disabled: form.isBusy }, t.createKey),
+    h("p", { class: "small" }, t.keyRolesWhy),
+  );
+}
+
+/** @param {Record<string, string>} fields @param {Resource} list */
+async function create({ name, role, models, days }, list) {
+  setForm({ isOpen: true, isBusy: true });
+  const scope = models.split(/[\s,]+/).filter(Boolean);
+  try {
+    setForm({ created: await call("keys.create", { name, role, ...(scope.length > 0 && { models: scope }), ...(days && { expires_in_s: Number(days) * 86_400 }) }) });
+    expire(list);
+  } catch (error) {
+    setForm({ isOpen: true, error });
+  }
+}
+
+/** @param {NonNullable<typeof form.created>} created */
+function secret({ key, name, expires }) {
+  return h(
+    "section",
+    { key: "secret", class: "panel secret", tabindex: "-1", mount: focus },
+    h("p", { role: "status" }, state("good", t.keyCreated(name))),
+    command(key, t.apiKey),
+    h("p", { class: "small" }, t.keyOnce, " ", expires && t.validUntil(dateTime(expires * 1000))),
+  );
+}
+
+/** @param {any} key @param {Resource} list @returns {import("./widgets.js").TableRow} */
+function row({ id, name, models, methods, expires, state: word, revocable, local_only }, list) {
+  const revoke = async () => {
+    await call("keys.revoke", { id });
+    expire(list);
+  };
+  const cells = [
+    [h("b", null, name), id === news.caller?.id && h("small", null, ` ${t.yourKey}`)],
+    state(...(STATES[word] ?? ["idle", word])),
+    models.join(", "),
+    h("small", null, [...methods, ...(local_only ? ["local-only"] : [])].join(", ")),
+    expires ? until(expires * 1000) : t.never,
+    word === "live" && revocable && confirmButton(id, t.revoke, t.revokeNamed(name)),
+  ];
+  return { key: id, cells, more: confirmation(id, t.revokeAsk(name), t.revoke, revoke) };
+}

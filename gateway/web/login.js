@@ -1,0 +1,98 @@
+/** Logging in, by a link or with a key, and logging out. */
+
+import { shape } from "./chart.js";
+import { h } from "./dom.js";
+import { ask, call, changed, connect, isLoggedIn, key, link, logIn, news } from "./live.js";
+import { closeDialog, command, formData, showModal, trouble } from "./widgets.js";
+import { t } from "./words.js";
+
+/** How long logging out waits for the gateway, in milliseconds. */
+const LOGOUT_TIMEOUT = 2000;
+
+let isAsking = false;
+/** Why the last link did not log in. @type {unknown} */
+let linkError;
+
+/** @param {boolean} wanted */
+function setAsking(wanted) {
+  isAsking = wanted;
+  linkError = undefined;
+  changed();
+}
+
+/** Who is logged in, and the button that changes it. */
+export function account() {
+  if (!isLoggedIn()) return h("button", { key: "account", class: "quiet", onclick: () => setAsking(true) }, t.logIn);
+  return [h("span", { class: "small wide" }, news.caller?.name), key() && h("button", { key: "account", class: "quiet", onclick: logOut }, t.logOut)];
+}
+
+/** In place of what the caller may not see or do. @param {string} text */
+export function loginHint(text) {
+  if (!news.at) return null;
+  return h("div", { class: "empty" }, h("p", null, text), isLoggedIn() ? h("p", { class: "small" }, t.lacksRight) : h("button", { class: "main", onclick: () => setAsking(true) }, t.howToLogIn));
+}
+
+export function loginDialog() {
+  if (!isAsking && !link.needsKey) return null;
+  const input = h("input", { type: "password", name: "key", required: true, autofocus: true, pattern: "\\s*lsk_[\\w\\-]+\\s*", title: "lsk_…", autocomplete: "off", spellcheck: "false", placeholder: "lsk_…" });
+  return h(
+    "dialog",
+    { key: "login", "aria-labelledby": "login-title", mount: showModal, onclose: closed },
+    h(
+      "form",
+      { onsubmit: submitKey },
+      h("h2", { id: "login-title" }, t.logIn),
+      trouble(linkError) ?? h("p", null, link.needsKey ? (key() ? t.keyRefused : t.needsKey) : t.loginWhy),
+      h("div", { key: "link" }, h("p", { class: "small" }, t.loginCommand), command("lineside login")),
+      h("label", { key: "key" }, t.apiKey, input),
+      h("p", { class: "small" }, t.keyPlace),
+      !isSecureContext && h("p", { class: "notice" }, shape("warn"), " ", t.noHttps),
+      h("div", { class: "actions" }, h("button", { class: "main" }, t.logIn), !link.needsKey && h("button", { type: "button", class: "quiet", onclick: closeDialog }, t.cancel)),
+    ),
+  );
+}
+
+/** @param {Event} event */
+function closed({ target }) {
+  setAsking(false);
+  // Without a key there is nothing to see behind it.
+  const dialog = /** @type {HTMLDialogElement} */ (target);
+  if (link.needsKey && dialog.isConnected && !dialog.open) dialog.showModal();
+}
+
+/** @param {SubmitEvent} event */
+function submitKey(event) {
+  logIn(formData(event).key);
+  closeDialog(event);
+}
+
+/** Ends the session at the gateway. The reload drops all that the key let the page see. */
+async function logOut() {
+  await Promise.race([call("auth.logout").catch(() => {}), new Promise((resolve) => setTimeout(resolve, LOGOUT_TIMEOUT))]);
+  logIn("");
+  location.reload();
+}
+
+/** Takes a link's secret from the fragment, which no server or log sees: a code of `lineside login`, or the key of `lineside up`. */
+export function takeLogin() {
+  const [, kind, secret] = /^#(login|code)=([\w-]+)$/.exec(location.hash) ?? [];
+  if (!kind) return false;
+  history.replaceState(null, "", location.pathname + location.search);
+  if (kind === "login") logIn(secret);
+  else redeem(secret);
+  return true;
+}
+
+/** @param {string} code */
+async function redeem(code) {
+  try {
+    const response = await ask("/v1/login", { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify({ code }) }, "");
+    logIn((await response.json()).key);
+    setAsking(false);
+  } catch (error) {
+    isAsking = true;
+    linkError = /** @type {{status?: number}} */ (error).status === 401 ? { message: t.linkUsed } : error;
+    connect();
+    changed();
+  }
+}

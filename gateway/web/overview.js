@@ -1,0 +1,211 @@
+/** Overview: what is wrong and what mends it, then the busy stations and models, then the idle ones. */
+
+import { bars, shape } from "./chart.js";
+import { h } from "./dom.js";
+import { byName, findings, isPresent, modelState, total } from "./health.js";
+import { call, key, link, may, news, now } from "./live.js";
+import { loginHint } from "./login.js";
+import { getRecords, partsLink, tile, unreachable } from "./records.js";
+import { resource } from "./resource.js";
+import { layersOf, requestLayers } from "./trend.js";
+import { samplesOffer, uploader } from "./upload.js";
+import { command, trouble } from "./widgets.js";
+import * as words from "./words.js";
+
+const { t } = words;
+
+/** Findings that are told in full; the rest is counted. */
+const TOLD_MAX = 4;
+
+/** Cards of a display on a wall: more could not be read from afar. */
+const WALL_CARDS_MAX = 24;
+
+/** Cards that show their last NOK images, and the images of each: every one is an original. */
+const [IMAGE_CARDS_MAX, WALL_IMAGE_CARDS_MAX, IMAGES] = [6, 2, 4];
+
+/** A line counts as busy for this many minutes after its last part. */
+const BUSY_MINUTES = 15;
+
+/** The minutes of the NOK share that stands beside that of the hour. */
+const RECENT_MINUTES = 5;
+
+/** How often stations and NOK images are loaded, in milliseconds. */
+const EVERY = 3000;
+
+const RANKS = { bad: 0, warn: 1, good: 2, idle: 3 };
+
+/**
+ * A station or a model. `word` says what is wrong with it, if anything is.
+ * @typedef {{name: string, model: string, isStation: boolean, level: import("./health.js").Level, word?: string,
+ *   parts?: import("./live.js").PartCounts, activity?: import("./live.js").Activity, isBusy: boolean}} Subject
+ */
+
+/** What somebody has to know. @returns {import("./health.js").Finding[]} */
+export function troubles() {
+  if (link.needsKey) return [{ level: "warn", what: key() ? t.keyRefused : t.needsKey }];
+  if (link.lost) return [{ level: "bad", what: t.gatewayLost(words.exact(link.lost)), why: t.gatewayLostWhy }];
+  return findings(news, words, now());
+}
+
+/** @param {boolean} isWall */
+export function view(isWall) {
+  const [worst, ...others] = troubles();
+  const models = byName(news.models);
+  const subjects = [...stationSubjects(), ...[...models].flatMap(modelSubject)].sort(byTrouble);
+  const busy = subjects.filter((one) => one.isBusy);
+  const idle = subjects.filter((one) => !one.isBusy);
+  const shown = busy.slice(0, isWall ? WALL_CARDS_MAX : undefined);
+  const [large, small] = isWall ? [shown, []] : [shown.filter((one) => one.parts), shown.filter((one) => !one.parts)];
+  const withImages = isWall ? (shown.length <= WALL_IMAGE_CARDS_MAX ? shown.length : 0) : IMAGE_CARDS_MAX;
+  return [
+    h("section", { key: "verdict", class: `verdict ${worst?.level ?? "good"}` }, verdict(worst, models.size)),
+    others.length > 0 &&
+      h(
+        "ul",
+        { key: "others", class: "others" },
+        others.slice(0, TOLD_MAX).map((one) => h("li", null, shape(one.level), h("div", null, told(one, "h2")))),
+        others.length > TOLD_MAX && h("li", null, t.more(others.length - TOLD_MAX)),
+      ),
+    (isWall || large.length > 0) && h("div", { key: "large", class: "cards large", style: { "--columns": columns(shown.length) } }, large.map((one, at) => card(one, at < withImages))),
+    small.length > 0 && h("div", { key: "small", class: "cards" }, small.map((one) => card(one, false))),
+    busy.length > shown.length && h("p", { class: "small" }, t.more(busy.length - shown.length)),
+    idle.length > 0 && h("div", { key: "idle", class: "idle-row" }, h("h2", null, t.idle), h("ul", { "aria-label": t.idle }, idle.map(chip))),
+    models.size === 0 && news.members && !isWall && h("section", { key: "start", class: "panel start" }, h("h2", null, t.noModels), may("repository.push") ? [uploader(""), samplesOffer()] : loginHint(t.uploadNeedsLogin)),
+  ];
+}
+
+/** @param {import("./health.js").Finding | undefined} worst @param {number} models */
+function verdict(worst, models) {
+  if (!news.at && !worst) return [shape("idle"), h("div", null, h("h1", null, t.connecting))];
+  if (worst) return [shape(worst.level), h("div", null, told(worst, "h1"))];
+  // A key may see the models alone.
+  const machines = news.members?.members.filter(isPresent).length;
+  const rate = total(Object.values(news.activity).map((one) => one.rate));
+  return [shape("good"), h("div", null, h("h1", null, t.allWell), h("p", null, t.summary(machines, models, words.rate(rate))))];
+}
+
+/** @param {import("./health.js").Finding} finding @param {string} heading */
+function told({ what, why, command: mends }, heading) {
+  return [h(heading, null, what), why && h("p", null, why), mends && command(mends)];
+}
+
+/** Parts of the last minutes. @param {import("./live.js").PartCounts} parts */
+const partCount = ({ ok, nok, unsure, error }, minutes = 60) => total([ok, nok, unsure, error].map((counts) => total(counts.slice(-minutes))));
+
+/** @returns {Subject[]} */
+function stationSubjects() {
+  const rows = news.parts.filter((row) => row.station);
+  // The feed has the counts, but not a camera or a PLC that fails.
+  const list = rows.length > 0 ? resource("stations", EVERY, () => call("stations.list")).data : undefined;
+  return rows.map((parts) => {
+    const name = parts.station ?? "";
+    const hasProblems = list?.stations.some((/** @type {any} */ one) => one.name === name && one.problems.length > 0);
+    const word = hasProblems ? t.attention : parts.warning && t.warnings[parts.warning];
+    const level = hasProblems ? "bad" : word ? "warn" : "good";
+    return { name, model: parts.model, isStation: true, level, word, parts, isBusy: Boolean(word) || partCount(parts, BUSY_MINUTES) > 0 };
+  });
+}
+
+/** @param {[string, import("./live.js").Model[]]} entry @returns {Subject[]} */
+function modelSubject([name, versions]) {
+  const activity = news.activity[name];
+  const { level, word } = modelState(versions, activity, news.diagnostics.filter((one) => one.about !== "quality"));
+  const rows = news.parts.filter((row) => row.model === name);
+  const all = rows.find((row) => !row.station);
+  const ofStations = total(rows.filter((row) => row.station).map((row) => partCount(row, BUSY_MINUTES)));
+  const parts = all && (all.warning || partCount(all, BUSY_MINUTES) > ofStations) ? all : undefined;
+  const subject = { name, model: name, isStation: false, parts, activity };
+  if (level !== "good") return [{ ...subject, level, word: /** @type {Record<string, any>} */ (t)[word], isBusy: level !== "idle" }];
+  if (parts?.warning) return [{ ...subject, level: "warn", word: t.warnings[parts.warning], isBusy: true }];
+  // The cards of its stations say all about a model that has no other parts.
+  return !parts && ofStations > 0 ? [] : [{ ...subject, level, isBusy: Boolean(parts) || activity?.calls_now > 0 }];
+}
+
+/** What needs somebody first; within that a card keeps its place. @param {Subject} a @param {Subject} b */
+const byTrouble = (a, b) => RANKS[a.level] - RANKS[b.level] || Number(b.isStation) - Number(a.isStation) || a.name.localeCompare(b.name);
+
+/** So many that the cards of a display are somewhat wider than high. @param {number} cards */
+const columns = (cards) => String(Math.max(1, Math.min(cards, Math.ceil(Math.sqrt((cards * innerWidth) / innerHeight / 1.8)))));
+
+/** @param {string} model */
+const modelLink = (model) => `#models/${encodeURIComponent(model)}`;
+
+/** @param {Subject} subject */
+const linkOf = ({ name, isStation }) => (isStation ? partsLink({ station: name }) : modelLink(name));
+
+/** @param {Subject} subject */
+const chip = (subject) => h("li", { key: linkOf(subject) }, h("a", { href: linkOf(subject) }, shape(subject.level), subject.name, subject.word && h("small", null, subject.word)));
+
+/** @param {Subject} subject @param {boolean} hasImages */
+function card(subject, hasImages) {
+  const { name, model, isStation, level, word, parts, activity } = subject;
+  return h(
+    "article",
+    { key: linkOf(subject), class: `card ${level}`, "aria-label": name },
+    h(
+      "div",
+      { class: "head" },
+      h("h2", null, shape(level), h("a", { href: linkOf(subject) }, name)),
+      word && h("strong", null, word),
+      isStation && h("span", { class: "small" }, t.station, " · ", h("a", { href: modelLink(model) }, model)),
+    ),
+    h(
+      "div",
+      { class: "numbers" },
+      parts ? partFigures(parts) : activity && requestFigures(activity),
+      (parts ?? activity) && h("div", { class: "history" }, bars(parts ? layersOf(parts) : requestLayers(activity)), h("p", { class: "small" }, h("span", null, t.hourAgo), h("span", null, t.now))),
+    ),
+    parts && hasImages && may("records") && lastNok(isStation ? { station: name } : { model }),
+  );
+}
+
+/** @param {string} value @param {string} name */
+const figure = (value, name) => h("div", null, h("dt", null, name), h("dd", null, value));
+
+/** @param {import("./live.js").PartCounts} parts */
+function partFigures(parts) {
+  /** @param {number} minutes */
+  const nokShare = (minutes) => {
+    const [ok, nok] = [parts.ok, parts.nok].map((counts) => total(counts.slice(-minutes)));
+    return ok + nok > 0 ? words.share(nok / (ok + nok)) : "–";
+  };
+  /** @param {number[]} counts @param {string} name */
+  const ifAny = (counts, name) => total(counts) > 0 && figure(words.number(total(counts)), name);
+  return h(
+    "dl",
+    { class: "figures" },
+    figure(nokShare(60), t.nokThisHour),
+    figure(nokShare(RECENT_MINUTES), t.lastMinutes(RECENT_MINUTES)),
+    figure(words.number(partCount(parts)), t.parts),
+    figure(words.number(total(parts.nok)), "NOK"),
+    ifAny(parts.unsure, t.unsure),
+    ifAny(parts.error, t.errors),
+  );
+}
+
+/** @param {import("./live.js").Activity} activity */
+function requestFigures({ rate, calls_now, failed_now, p99_us }) {
+  return h(
+    "dl",
+    { class: "figures" },
+    // A slow line has a part in half a minute.
+    rate < 1 ? figure(words.number(calls_now), t.lastMinute) : figure(words.rate(rate), t.perSecond),
+    calls_now > 0 && figure(words.duration(p99_us), t.within),
+    failed_now > 0 && figure(words.number(failed_now), t.errors),
+  );
+}
+
+/** @param {{station?: string, model?: string}} source */
+function lastNok(source) {
+  const filters = { ...source, verdict: "nok" };
+  const load = (/** @type {AbortSignal} */ signal) => getRecords("", { ...filters, from: Math.round(now() - 8 * words.HOUR), limit: IMAGES }, signal);
+  const { data, error } = resource(`nok ${partsLink(filters)}`, EVERY, load);
+  if (!data) return trouble(error);
+  /** @type {import("./records.js").PartRecord[]} */
+  const records = data.records;
+  return [
+    h("p", { class: "small last" }, h("span", null, records.length > 0 ? t.lastNok : data.recording ? t.noNok : t.recordingOff), h("a", { href: partsLink(source) }, data.recording ? t.showParts : t.switchRecordingOn)),
+    unreachable(data.unreachable),
+    records.length > 0 && h("div", { class: "gallery" }, records.map((record) => tile(record, filters))),
+  ];
+}

@@ -1,0 +1,104 @@
+/** Inspection records: their routes, and the pieces that show one. */
+
+import { shape } from "./chart.js";
+import { h } from "./dom.js";
+import { annotated, pictureOf } from "./figure.js";
+import { ask } from "./live.js";
+import { allBoxes, boxTone, summary } from "./prediction.js";
+import { resource } from "./resource.js";
+import { command } from "./widgets.js";
+import { exact, score, t } from "./words.js";
+
+/**
+ * @typedef {{id: string, member: string, time_ms: number, station: string | null, part: string | null, model: string,
+ *   version: string | null, verdict: string, labels: {label: string, score: number | null}[], prediction: any,
+ *   error: {code: string, message: string} | null, durations: {total_ms: number}, image: {media_type: string, bytes: number} | null,
+ *   no_image: string | null, correction: {by: string, time_ms: number, verdict: string, label: string | null} | null}} PartRecord
+ * @typedef {Record<string, string | number | null | undefined | false>} Query
+ */
+
+/** The level and the word of each verdict. @type {Record<string, [string, string]>} */
+export const VERDICTS = { nok: ["bad", "NOK"], unsure: ["warn", t.unsure], error: ["fault", t.error], ok: ["good", "OK"], none: ["idle", t.noVerdict] };
+
+/** Parts without an image that fit one tile. */
+const RUN_MAX = 8;
+
+/** A query string without the empty values. @param {Query} query */
+export function queryOf(query) {
+  const text = String(new URLSearchParams(Object.entries(query).flatMap(([name, value]) => (value ? [[name, String(value)]] : []))));
+  return text && `?${text}`;
+}
+
+/** @param {string} path @param {Query} query @param {AbortSignal} signal */
+export const getRecords = async (path, query, signal) => (await ask(`/v1/records${path}${queryOf(query)}`, { signal })).json();
+
+/** @param {string} id */
+export const recordPath = (id) => `/v1/records/${encodeURIComponent(id)}`;
+
+/** The address of the gallery, or of one part in it. @param {Query} filters @param {string} [id] */
+export const partsLink = (filters, id) => `#parts${id ? `/${encodeURIComponent(id)}` : ""}${queryOf(filters)}`;
+
+/** @param {string} verdict */
+export function verdictTag(verdict) {
+  const [level, word] = VERDICTS[verdict] ?? VERDICTS.none;
+  return h("span", { class: `tag ${level}` }, shape(level), " ", word);
+}
+
+/** The record's image with its boxes, or why there is none. @param {PartRecord} record @param {boolean} isLarge */
+export function recordImage({ id, image, no_image, prediction }, isLarge) {
+  if (!image) return h("span", null, t.noImage, isLarge && no_image && h("small", null, t.noImageWhy[no_image] ?? no_image));
+  const load = async (/** @type {AbortSignal} */ signal) => pictureOf(await (await ask(`${recordPath(id)}/image`, { signal })).blob());
+  const { data, error } = resource(`image ${id}`, Infinity, load, ({ url }) => URL.revokeObjectURL(url));
+  if (!data) return error && h("span", null, t.noImage, isLarge && h("small", null, error.message));
+  return data.width > 0 ? annotated(data, prediction, { alt: isLarge ? t.picture : "", hasLabels: isLarge }) : h("span", null, t.noPreview);
+}
+
+/** What decided the verdict, in a few words each. @param {PartRecord} record @returns {string[]} */
+export function causes({ prediction, error, labels }) {
+  if (error) return [error.code];
+  const found = ({ label = "", score: value = /** @type {number | null} */ (null) }) => (value === null ? label : `${label} ${score(value)}`);
+  // A prediction that was too large is not stored, but its labels are.
+  if (!prediction) return labels.map(found);
+  if (!prediction.steps) return prediction.boxes ? allBoxes(prediction.boxes).map((box) => found({ ...box, label: box.label ?? String(box.index) })) : [summary(prediction)].filter(Boolean);
+  const ofBoxes = allBoxes(prediction.boxes ?? []).filter((box) => boxTone(box) === "bad").flatMap((box) => Object.values(box.results ?? {}));
+  const results = [...ofBoxes, ...prediction.steps.map((/** @type {any} */ step) => step.result)];
+  return results.filter((result) => result?.verdict === "NOK").map(summary).filter(Boolean);
+}
+
+/** A part in a gallery. @param {PartRecord} record @param {Query} filters */
+export function tile(record, filters) {
+  const { id, verdict, correction, part, time_ms, prediction } = record;
+  const cause = causes(record).slice(0, 3).join(", ") || prediction?.reasons?.[0]?.replace(/^step "(.*?)"/, "$1");
+  return h(
+    "a",
+    { key: id, class: `part ${verdict}`, href: partsLink(filters, id) },
+    h("span", { class: "frame" }, recordImage(record, false)),
+    h("span", { class: "line" }, verdictTag(verdict), " ", h("b", { title: cause }, cause)),
+    h("span", { class: "line small" }, h("time", null, exact(time_ms)), " ", h("span", null, correction ? h("em", null, t.correctedTo(VERDICTS[correction.verdict][1])) : part && `#${part}`)),
+  );
+}
+
+/** Most good parts have no image: a run of them shares one tile, so that the others keep the room. @param {PartRecord[]} records @param {Query} filters */
+export function tiles(records, filters) {
+  const isBrief = (/** @type {PartRecord} */ record) => !record.image && !record.correction && ["ok", "none"].includes(record.verdict);
+  /** @type {PartRecord[][]} */
+  const runs = [];
+  for (const record of records) {
+    const run = runs.at(-1);
+    if (run && run.length < RUN_MAX && isBrief(record) && isBrief(run[0])) run.push(record);
+    else runs.push([record]);
+  }
+  /** @param {PartRecord} record */
+  const line = ({ id, verdict, time_ms, part }) => h("a", { key: id, class: "line", href: partsLink(filters, id) }, verdictTag(verdict), " ", h("time", null, exact(time_ms)), " ", h("span", null, part && `#${part}`));
+  return runs.map((run) => (isBrief(run[0]) ? h("div", { key: run[0].id, class: "run" }, run.map(line)) : tile(run[0], filters)));
+}
+
+/** @param {string[] | undefined} members */
+export const unreachable = (members) => members && members.length > 0 && h("p", { class: "notice", role: "status" }, shape("warn"), " ", t.unreachable(members.join(", ")));
+
+/** How to switch recording on. @param {string} [model] */
+export const recordingHint = (model = "*") => [
+  h("p", { class: "small" }, t.recordingHow),
+  command(`[records]\nmodels = [${JSON.stringify(model)}]`),
+  command("lineside config push records.toml"),
+];

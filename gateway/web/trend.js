@@ -1,0 +1,84 @@
+/** A model's parts over time: the last hour from the feed, a shift and a week from the records. */
+
+import { chart, legend } from "./chart.js";
+import { h } from "./dom.js";
+import { total } from "./health.js";
+import { changed, may, news, now } from "./live.js";
+import { VERDICTS, getRecords, partsLink, recordingHint, unreachable } from "./records.js";
+import { resource } from "./resource.js";
+import { choice, trouble } from "./widgets.js";
+import { HOUR, MINUTE, clock, number, share, t, time, weekday } from "./words.js";
+
+/** How often a series is loaded, in milliseconds. */
+const EVERY = 10_000;
+
+/**
+ * The bars of each period, and what a bar's time must be a multiple of to be on the axis.
+ * @type {Record<string, {step: number, count: number, tick: number, label: (at: number) => string}>}
+ */
+const PERIODS = {
+  hour: { step: MINUTE, count: 60, tick: 15 * MINUTE, label: clock },
+  shift: { step: 10 * MINUTE, count: 48, tick: 2 * HOUR, label: clock },
+  week: { step: 3 * HOUR, count: 56, tick: 24 * HOUR, label: weekday },
+};
+
+/** From the axis upwards: what needs attention can be compared best there. */
+const STACK = ["nok", "error", "unsure", "ok", "none"];
+
+let chosen = "shift";
+
+/** @param {string} model @param {boolean} isRecordable */
+export function trend(model, isRecordable) {
+  const hasRecords = isRecordable && may("records");
+  const period = hasRecords ? chosen : "hour";
+  const { step, count } = PERIODS[period];
+  // Bars begin at round local times.
+  const offset = new Date(now()).getTimezoneOffset() * MINUTE;
+  const from = (Math.floor((now() - offset) / step) - count + 1) * step + offset;
+  const series = period === "hour" ? undefined : resource(`series ${model} ${period}`, EVERY, (signal) => getRecords("/series", { model, from, to: from + count * step, step }, signal));
+  /** @type {Record<string, number>[]} */
+  const buckets = series?.data?.buckets ?? [];
+  const times = series ? buckets.map((bucket) => bucket.time_ms) : Array.from({ length: count }, (_, at) => from + at * step);
+  const counts = series ? Object.fromEntries(STACK.map((name) => [name, buckets.map((bucket) => bucket[name])])) : news.parts.find((row) => row.model === model && !row.station);
+  const layers = counts ? layersOf(counts) : requestLayers(news.activity[model]);
+  const isEmpty = layers.every(({ values }) => total(values) === 0);
+  if (isEmpty && !isRecordable) return null;
+  return h(
+    "section",
+    { key: "trend", class: "panel" },
+    h("div", { class: "toolbar" }, h("h3", null, counts || isEmpty ? t.parts : t.requests), hasRecords && choice(t.period, Object.entries(t.periods), period, choose)),
+    trouble(series?.error),
+    unreachable(series?.data?.unreachable),
+    isEmpty
+      ? (!series || series.data) && [h("p", null, series ? t.noParts : t.noRequestsThisHour), series && h("details", null, h("summary", null, t.switchRecordingOn), recordingHint(model))]
+      : charts(layers, times, PERIODS[period], offset, t.perBar[period]),
+    hasRecords && !isEmpty && h("a", { href: partsLink({ model, range: period }) }, t.showParts),
+  );
+}
+
+/** @param {string} period */
+function choose(period) {
+  chosen = period;
+  changed();
+}
+
+/** @param {any} counts By verdict, a number for each bar. @returns {import("./chart.js").Layer[]} */
+export const layersOf = (counts) => STACK.filter((name) => counts[name]).map((name) => ({ name, label: VERDICTS[name][1], values: counts[name] }));
+
+/** @param {import("./live.js").Activity} [activity] @returns {import("./chart.js").Layer[]} */
+export function requestLayers(activity) {
+  const { calls = [], failed = [] } = activity ?? {};
+  return [{ name: "error", label: t.error, values: failed }, { name: "none", label: t.succeeded, values: calls.map((all, at) => Math.max(0, all - failed[at])) }];
+}
+
+/** The counts, and below them the NOK share. @param {import("./chart.js").Layer[]} layers @param {number[]} times @param {(typeof PERIODS)[string]} period @param {number} offset @param {string} unit */
+function charts(layers, times, { tick, label }, offset, unit) {
+  const used = layers.filter(({ values }) => total(values) > 0);
+  const axis = { ticks: times.map((at) => ((at - offset) % tick === 0 ? label(at) : "")), titles: times.map(time) };
+  const [ok, nok] = ["ok", "nok"].map((name) => layers.find((layer) => layer.name === name)?.values ?? []);
+  const shares = nok.map((bad, at) => bad / (bad + ok[at] || 1));
+  return [
+    chart([unit, legend(used.map((layer) => [layer.name, `${layer.label} ${number(total(layer.values))}`]))], used, axis, number, 2),
+    total(nok) > 0 && chart([t.nokShare, " ", h("b", null, share(total(nok) / (total(nok) + total(ok))))], [{ name: "nok", label: "NOK", values: shares }], axis, share, 0.01),
+  ];
+}

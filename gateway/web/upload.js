@@ -1,0 +1,110 @@
+/** Uploading a model, and installing the samples. */
+
+import { h } from "./dom.js";
+import { Refused, call, changed, key, news } from "./live.js";
+import { dropArea, focus, formData, state, trouble } from "./widgets.js";
+import { size, t } from "./words.js";
+
+/** The file that is the model itself; others that come with it are its settings, labels and tokenizer. */
+const MODEL_FILE = /\.(onnx|gguf|wasm)$/i;
+
+/**
+ * `target` is the model on whose page the files were dropped, or empty. `sent` is the share of the bytes while they go.
+ * @type {{target: string, files?: File[], sent?: number, request?: XMLHttpRequest, error?: unknown,
+ *   done?: {name: string, version: string, inherited?: string[]}}}
+ */
+let upload = { target: "" };
+
+/** @type {{isBusy?: boolean, error?: unknown, models?: string[]}} */
+let samples = {};
+
+/** Whether this model was just uploaded: the feed may not list it yet. @param {string} model */
+export const isArriving = (model) => upload.done?.name === model || Boolean(samples.models?.includes(model));
+
+/** @param {typeof upload} next */
+function setUpload(next) {
+  upload.request?.abort();
+  upload = next;
+  changed();
+}
+
+/** The drop zone for a new version of `target`, or without one for any model. @param {string} target */
+export function uploader(target) {
+  const { files, error, done } = upload.target === target ? upload : /** @type {typeof upload} */ ({});
+  return dropArea(
+    { label: target ? t.dropVersion : t.dropModel, hint: !target && t.modelFiles, isSmall: Boolean(target || files), isMultiple: true },
+    (dropped) => choose(target, dropped),
+    files && uploadForm(target, files),
+    trouble(error),
+    done && h("p", { role: "status" }, state("good", t.uploaded(done.name, done.version)), done.inherited?.length ? h("small", null, " ", t.inherited(done.inherited.join(", "))) : null),
+  );
+}
+
+/** @param {string} target @param {File[]} dropped */
+function choose(target, dropped) {
+  const models = dropped.filter((file) => MODEL_FILE.test(file.name));
+  // A pipeline is its TOML file alone.
+  const isPipeline = dropped.length === 1 && dropped[0].name.endsWith(".toml");
+  if (models.length !== 1 && !isPipeline) return setUpload({ target, error: { message: t.modelFiles } });
+  setUpload({ target, files: [...dropped.filter((file) => !models.includes(file)), ...models] });
+}
+
+/** @param {string} target @param {File[]} files The model is the last. */
+function uploadForm(target, files) {
+  const { sent } = upload;
+  const stem = files[files.length - 1].name.replace(/\.\w+$/, "").replace(/[^\w.-]+/g, "-");
+  return h(
+    "form",
+    { key: files.map((file) => file.name).join(), class: "row ask", onsubmit: (/** @type {SubmitEvent} */ event) => send(formData(event).name ?? target, files) },
+    h("p", null, files.map((file) => [h("b", null, file.name), h("small", null, ` ${size(file.size)} `)])),
+    !target && h("label", null, t.modelName, h("input", { name: "name", required: true, value: stem === "model" ? "" : stem, autocomplete: "off", spellcheck: "false", mount: focus })),
+    h("button", { class: "main", disabled: sent !== undefined, mount: target && focus }, t.upload),
+    // Once all is sent, the gateway goes on by itself.
+    sent !== 1 && h("button", { type: "button", class: "quiet", onclick: () => setUpload({ target }) }, t.cancel),
+    sent === undefined ? news.models.length > 0 && h("p", { class: "small" }, t.uploadWhy) : h("p", { role: "status" }, h("meter", { value: sent, "aria-label": t.upload }), sent < 1 ? t.uploading : t.validating),
+  );
+}
+
+/** @param {string} name @param {File[]} files */
+function send(name, files) {
+  const own = upload;
+  // Unlike `fetch`, it reports how much was sent.
+  const request = new XMLHttpRequest();
+  const query = files.slice(0, -1).map((file) => `with=${encodeURIComponent(file.name)}:${file.size}`).join("&");
+  request.open("PUT", `/v2/repository/models/${encodeURIComponent(name)}${query && `?${query}`}`);
+  if (key()) request.setRequestHeader("X-Api-Key", key());
+  request.responseType = "json";
+  request.upload.onprogress = ({ loaded, total }) => {
+    own.sent = loaded / total;
+    changed();
+  };
+  request.onload = request.onerror = () => {
+    const { status, response } = request;
+    if (status < 200 || status > 299) {
+      Object.assign(own, { sent: undefined, error: new Refused(status ? { ...response, status } : { message: t.uploadBroke }) });
+      return changed();
+    }
+    upload = { target: name, done: response };
+    if (!own.target) location.hash = `models/${encodeURIComponent(name)}`;
+    changed();
+  };
+  Object.assign(own, { request, sent: 0, error: undefined });
+  request.send(new Blob(files));
+  changed();
+}
+
+export function samplesOffer() {
+  return h("div", { class: "samples" }, h("p", null, t.samplesWhy), h("button", { class: "quiet", disabled: samples.isBusy, onclick: installSamples }, t.installSamples), trouble(samples.error));
+}
+
+async function installSamples() {
+  samples = { isBusy: true };
+  changed();
+  try {
+    samples = await call("samples.install");
+    location.hash = "models/tray-inspection";
+  } catch (error) {
+    samples = { error };
+  }
+  changed();
+}
