@@ -1,0 +1,119 @@
+//! A record as it is stored. The names of [`Body`]'s fields, and of the types in it, are part of the format.
+
+use rusqlite::{Connection, OptionalExtension as _, types::Type};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::{signed, unsigned};
+use crate::{
+    Correction, Durations, Failure, ImageInfo, Label, Member, NoImage, Record, RecordId, Verdict, prediction,
+    queue::Entry,
+};
+
+#[derive(Debug)]
+pub(crate) struct Row {
+    pub(crate) sequence: u64,
+    pub(crate) time_ms: u64,
+    pub(crate) body: Body,
+    /// JSON text.
+    pub(crate) prediction: Option<String>,
+}
+
+/// As [`Record`]. Absent values are left out, which halves a typical row.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Body {
+    pub(crate) model: String,
+    pub(crate) verdict: Verdict,
+    pub(crate) labels: Vec<Label>,
+    durations: Durations,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) station: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) part: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    score: Option<f64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    prediction_omitted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<Failure>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) image: Option<ImageInfo>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) no_image: Option<NoImage>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) correction: Option<Correction>,
+}
+
+impl Row {
+    pub(crate) fn new(sequence: u64, entry: Entry) -> Self {
+        let Entry { record, no_image } = entry;
+        let summary = record.prediction.as_deref().map(prediction::summarize).unwrap_or_default();
+        let kept = record.prediction.as_deref().filter(|_| summary.is_kept);
+        let prediction = kept.and_then(|json| str::from_utf8(json).ok()).map(str::to_owned);
+        let body = Body {
+            model: record.model,
+            verdict: record.verdict,
+            labels: summary.labels,
+            durations: record.durations,
+            station: record.station,
+            part: record.part,
+            version: record.version,
+            score: summary.score,
+            prediction_omitted: record.prediction.is_some() && prediction.is_none(),
+            error: record.error,
+            request_id: record.request_id,
+            image: record.image.as_deref().map(ImageInfo::of),
+            no_image,
+            correction: None,
+        };
+        Self { sequence, time_ms: record.time_ms, body, prediction }
+    }
+
+    /// The row and its size in bytes. The time must match too: a new database uses the numbers again.
+    pub(super) fn load(db: &Connection, id: &RecordId) -> rusqlite::Result<Option<(Self, usize)>> {
+        let sql = "SELECT body, prediction, octet_length(body) + coalesce(octet_length(prediction), 0) \
+                   FROM records WHERE sequence = ? AND time_ms = ?";
+        let RecordId { sequence, time_ms, .. } = *id;
+        let read = |row: &rusqlite::Row<'_>| {
+            let body = from_json(row.get_ref(0)?.as_str()?)?;
+            Ok((Self { sequence, time_ms, body, prediction: row.get(1)? }, unsigned(row, 2)? as usize))
+        };
+        db.prepare_cached(sql)?.query_row((signed(sequence), signed(time_ms)), read).optional()
+    }
+
+    pub(super) fn into_record(self, member: &Member) -> rusqlite::Result<Record> {
+        let Self { sequence, time_ms, body, prediction } = self;
+        Ok(Record {
+            id: RecordId { time_ms, sequence, member: member.id.clone() },
+            time_ms,
+            member: member.name.clone(),
+            station: body.station,
+            part: body.part,
+            model: body.model,
+            version: body.version,
+            verdict: body.verdict,
+            score: body.score,
+            labels: body.labels,
+            prediction: prediction.as_deref().map(from_json).transpose()?,
+            prediction_omitted: body.prediction_omitted,
+            error: body.error,
+            durations: body.durations,
+            request_id: body.request_id,
+            image: body.image,
+            no_image: body.no_image,
+            correction: body.correction,
+        })
+    }
+}
+
+fn from_json<T: DeserializeOwned>(json: &str) -> rusqlite::Result<T> {
+    serde_json::from_str(json)
+        .map_err(|error| rusqlite::Error::FromSqlConversionFailure(0, Type::Text, error.into()))
+}
+
+pub(super) fn to_json(value: &impl Serialize) -> rusqlite::Result<String> {
+    serde_json::to_string(value).map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))
+}

@@ -1,0 +1,132 @@
+//! The store's counters, and its last problem.
+
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tracing::warn;
+
+use crate::NoImage;
+
+/// How long a problem shows after it last occurred.
+const PROBLEM_SHOWN_FOR: Duration = Duration::from_secs(300);
+/// A problem that lasts is logged this often.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A snapshot for the status and the metrics.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Health {
+    /// Records on the disk.
+    pub records: u64,
+    /// Size of the database and the images.
+    pub bytes: u64,
+    /// The limit of `bytes`.
+    pub bytes_max: u64,
+    /// The time of the record that is deleted next.
+    pub oldest_ms: Option<u64>,
+    /// Records that wait for the disk.
+    pub queued: u64,
+    /// Records written since the start.
+    pub written: u64,
+    /// Records lost since the start.
+    pub records_dropped: u64,
+    /// Images lost since the start. Those outside the share of OK images do not count.
+    pub images_dropped: u64,
+    /// What was dropped or failed in the last 5 minutes, and what to do.
+    pub problem: Option<String>,
+}
+
+/// What a problem costs. The worst one is shown.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Severity {
+    /// The database fails, which also explains the other two.
+    Database,
+    Records,
+    Images,
+}
+
+/// Shared by all threads. Its lock is never held during I/O.
+#[derive(Debug, Default)]
+pub(crate) struct Monitor(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    health: Health,
+    /// By [`Severity`].
+    problems: [Option<Problem>; 3],
+}
+
+#[derive(Debug)]
+struct Problem {
+    text: String,
+    occurred: Instant,
+    logged: Instant,
+}
+
+impl Monitor {
+    pub(crate) fn snapshot(&self, now: Instant) -> Health {
+        let state = lock(&self.0);
+        let mut problems = state.problems.iter().flatten();
+        let problem = problems.find(|problem| now - problem.occurred < PROBLEM_SHOWN_FOR);
+        Health { problem: problem.map(|problem| problem.text.clone()), ..state.health.clone() }
+    }
+
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Health)) {
+        change(&mut lock(&self.0).health);
+    }
+
+    pub(crate) fn report(&self, severity: Severity, text: &str) {
+        let now = Instant::now();
+        let mut state = lock(&self.0);
+        let slot = &mut state.problems[severity as usize];
+        let logged = slot.as_ref().map(|last| last.logged).filter(|logged| now - *logged < LOG_INTERVAL);
+        *slot = Some(Problem { text: text.to_owned(), occurred: now, logged: logged.unwrap_or(now) });
+        drop(state);
+        if logged.is_none() {
+            warn!(problem = text, "recording has a problem");
+        }
+    }
+
+    pub(crate) fn records_dropped(&self, count: usize, why: &str) {
+        self.update(|health| health.records_dropped += count as u64);
+        self.report(Severity::Records, &format!("records are dropped: {why}"));
+    }
+
+    /// Counts an image that should have been kept.
+    pub(crate) fn image_dropped(&self, reason: NoImage) {
+        let why = match reason {
+            NoImage::NotSent | NoImage::NotSampled => return,
+            NoImage::DiskSlow => "the disk is too slow; lower `records.ok_image_share`, or use a faster disk",
+            NoImage::DiskFull => "the disk is full; free some space, or lower `records.bytes_max`",
+            NoImage::DiskError => "they cannot be written; check the disk and the directory's permissions",
+            NoImage::TooLarge => "one is larger than 64 MiB or an eighth of `records.bytes_max`",
+        };
+        self.update(|health| health.images_dropped += 1);
+        self.report(Severity::Images, &format!("images of records are dropped: {why}"));
+    }
+}
+
+/// Counters and settings stay usable after a panic elsewhere.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn worst_problem_shows_until_it_is_five_minutes_old() {
+        let monitor = Monitor::default();
+        monitor.report(Severity::Database, "disk I/O error");
+        monitor.image_dropped(NoImage::DiskSlow);
+        let now = Instant::now();
+        assert_eq!(monitor.snapshot(now).problem.as_deref(), Some("disk I/O error"));
+        let later = monitor.snapshot(now + PROBLEM_SHOWN_FOR);
+        assert_eq!((later.problem, later.images_dropped), (None, 1));
+    }
+}

@@ -1,0 +1,36 @@
+//! Inspection records and their images, on one member's disk.
+//!
+//! ```text
+//! submit ► queue ► writer thread ► images/N/SEQ.EXT, then one commit to records.db ◄ reader threads ◄ search
+//! ```
+//!
+//! [`Store::submit`] never waits. A slow or full disk costs images first, then records, and [`Store::health`] counts
+//! both. `docs/internals/records.md` describes the format.
+//!
+//! This crate knows no gateway, no station and no other member.
+
+mod database;
+mod health;
+mod id;
+mod images;
+mod prediction;
+mod queue;
+mod record;
+mod retention;
+mod sampler;
+mod search;
+mod series;
+mod settings;
+mod store;
+mod writer;
+
+pub use database::OpenError;
+pub use health::Health;
+pub use id::{InvalidRecordId, RecordId};
+pub use record::{
+    Correction, Durations, Failure, ImageInfo, InvalidVerdict, Label, NewRecord, NoImage, Record, Verdict,
+};
+pub use search::{Filter, PAGE_RECORDS_MAX, Page, Search, in_scope};
+pub use series::{BUCKETS_MAX, Bucket, Series, SeriesQuery};
+pub use settings::{BYTES_MIN, DAYS_MAX, InvalidSettings, Settings};
+pub use store::{Member, Store, StoreError};

@@ -1,0 +1,270 @@
+//! What a record holds.
+
+use std::{fmt, str::FromStr};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{RecordId, id::TIME_MS_MAX};
+
+/// Longest name, label, part number or request id. Longer text is cut.
+pub(crate) const TEXT_BYTES_MAX: usize = 256;
+const MESSAGE_BYTES_MAX: usize = 1024;
+
+/// What became of a part.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// A good part.
+    Ok,
+    /// A bad part.
+    Nok,
+    /// The prediction is too doubtful for either.
+    Unsure,
+    /// The inspection failed.
+    Error,
+    /// The model gives no verdict.
+    #[default]
+    None,
+}
+
+/// A text is no [`Verdict`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a verdict is `ok`, `nok`, `unsure`, `error` or `none`")]
+pub struct InvalidVerdict;
+
+impl Verdict {
+    /// Every verdict.
+    pub const ALL: [Self; 5] = [Self::Ok, Self::Nok, Self::Unsure, Self::Error, Self::None];
+
+    /// Its name in JSON, filters and the database.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Nok => "nok",
+            Self::Unsure => "unsure",
+            Self::Error => "error",
+            Self::None => "none",
+        }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+impl FromStr for Verdict {
+    type Err = InvalidVerdict;
+
+    fn from_str(text: &str) -> Result<Self, InvalidVerdict> {
+        Self::ALL.into_iter().find(|verdict| verdict.name().eq_ignore_ascii_case(text)).ok_or(InvalidVerdict)
+    }
+}
+
+/// A finished inspection, to be stored.
+#[derive(Clone, Debug, Default)]
+pub struct NewRecord {
+    /// The time of the trigger or request, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The station, if one asked.
+    pub station: Option<String>,
+    /// The part number.
+    pub part: Option<String>,
+    /// The model, pipeline or route.
+    pub model: String,
+    /// The version that ran.
+    pub version: Option<String>,
+    /// The verdict that the caller got.
+    pub verdict: Verdict,
+    /// The model's response, as JSON text.
+    pub prediction: Option<Bytes>,
+    /// Why there is no verdict.
+    pub error: Option<Failure>,
+    /// How long it took.
+    pub durations: Durations,
+    /// The request's id in the log.
+    pub request_id: Option<String>,
+    /// The image file that the model got. The store decides whether it is kept.
+    pub image: Option<Bytes>,
+}
+
+impl NewRecord {
+    /// Brings every value into the range that can be stored. A record is never rejected for its content.
+    pub(crate) fn normalize(&mut self) {
+        self.time_ms = self.time_ms.min(TIME_MS_MAX);
+        truncate(&mut self.model, TEXT_BYTES_MAX);
+        for field in [&mut self.station, &mut self.part, &mut self.version, &mut self.request_id] {
+            field.take_if(|text| text.is_empty());
+            if let Some(text) = field {
+                truncate(text, TEXT_BYTES_MAX);
+            }
+        }
+        if let Some(error) = &mut self.error {
+            truncate(&mut error.code, TEXT_BYTES_MAX);
+            truncate(&mut error.message, MESSAGE_BYTES_MAX);
+        }
+        // JSON has no NaN.
+        if !self.durations.total_ms.is_finite() {
+            self.durations.total_ms = 0.0;
+        }
+    }
+}
+
+/// A stored inspection.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Record {
+    /// Its id in the cluster.
+    pub id: RecordId,
+    /// The time of the trigger or request, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The name of the member that has it.
+    pub member: String,
+    /// The station, if one asked.
+    pub station: Option<String>,
+    /// The part number.
+    pub part: Option<String>,
+    /// The model, pipeline or route.
+    pub model: String,
+    /// The version that ran.
+    pub version: Option<String>,
+    /// The verdict that the caller got. A correction does not change it.
+    pub verdict: Verdict,
+    /// The anomaly score, or the best score of the classes or boxes.
+    pub score: Option<f64>,
+    /// What was found, best first and each once: the top class, the boxes' labels, and each crop's top class.
+    pub labels: Vec<Label>,
+    /// The model's response.
+    pub prediction: Option<serde_json::Value>,
+    /// There was a prediction, but it was too large to keep.
+    pub prediction_omitted: bool,
+    /// Why there is no verdict.
+    pub error: Option<Failure>,
+    /// How long it took.
+    pub durations: Durations,
+    /// The request's id in the log.
+    pub request_id: Option<String>,
+    /// The image, if it was kept.
+    pub image: Option<ImageInfo>,
+    /// Why no image was kept.
+    pub no_image: Option<NoImage>,
+    /// What an operator found instead.
+    pub correction: Option<Correction>,
+}
+
+/// Something that the model found.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Label {
+    /// Its name.
+    pub label: String,
+    /// Its best score.
+    pub score: Option<f64>,
+}
+
+/// Why an inspection has no verdict.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The stable name of the error.
+    pub code: String,
+    /// What happened, for a person.
+    pub message: String,
+}
+
+/// How long an inspection took, in milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Durations {
+    /// From the trigger or request to the result.
+    pub total_ms: f64,
+    /// From the image to the result.
+    pub inference_ms: Option<f64>,
+    /// From the trigger to the image.
+    pub image_wait_ms: Option<f64>,
+}
+
+/// A stored image file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageInfo {
+    /// Derived from the file's first bytes, never from what a caller said: it is safe to serve.
+    pub media_type: String,
+    /// The file's length.
+    pub bytes: u64,
+}
+
+/// The first bytes, media type and extension of each image format that a node decodes.
+const FORMATS: [(&[u8], &str, &str); 5] = [
+    (b"\xff\xd8\xff", "image/jpeg", "jpg"),
+    (b"\x89PNG\r\n\x1a\n", "image/png", "png"),
+    (b"BM", "image/bmp", "bmp"),
+    (b"II*\0", "image/tiff", "tif"),
+    (b"MM\0*", "image/tiff", "tif"),
+];
+
+impl ImageInfo {
+    pub(crate) fn of(file: &[u8]) -> Self {
+        let format = FORMATS.iter().find(|(magic, ..)| file.starts_with(magic));
+        let media_type = format.map_or("application/octet-stream", |(_, media_type, _)| media_type);
+        Self { media_type: media_type.to_owned(), bytes: file.len() as u64 }
+    }
+
+    /// The usual end of such a file's name, without the dot; `bin` for an unknown format.
+    #[must_use]
+    pub fn extension(&self) -> &'static str {
+        let format = FORMATS.iter().find(|(_, media_type, _)| *media_type == self.media_type);
+        format.map_or("bin", |(.., extension)| extension)
+    }
+}
+
+/// Why a record has no image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NoImage {
+    /// The request had none, or the camera sent none.
+    NotSent,
+    /// It was not among the share of OK images.
+    NotSampled,
+    /// Too much was waiting for the disk.
+    DiskSlow,
+    /// The disk had no room.
+    DiskFull,
+    /// The disk failed.
+    DiskError,
+    /// It would have displaced too many others.
+    TooLarge,
+}
+
+/// An operator's verdict.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Correction {
+    /// Who gave it.
+    pub by: String,
+    /// When, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The right verdict: OK or NOK.
+    pub verdict: Verdict,
+    /// The right label.
+    pub label: Option<String>,
+}
+
+impl Correction {
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        let is_text = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
+        if !matches!(self.verdict, Verdict::Ok | Verdict::Nok) {
+            Err("a correction's `verdict` must be `ok` or `nok`".to_owned())
+        } else if !self.label.iter().all(|label| is_text(label) && !label.contains(char::is_control)) {
+            Err(format!("a correction's `label` must be one line of 1 to {TEXT_BYTES_MAX} bytes"))
+        } else if !is_text(&self.by) {
+            Err(format!("a correction's author must have 1 to {TEXT_BYTES_MAX} bytes"))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+pub(crate) fn truncate(text: &mut String, bytes_max: usize) {
+    if text.len() > bytes_max {
+        text.truncate(text.floor_char_boundary(bytes_max));
+        text.shrink_to_fit();
+    }
+}
