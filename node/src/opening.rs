@@ -29,7 +29,7 @@ use lineside_node_repository::{
     load_check::{CHANGED, CheckedFiles, OpenAttempt},
     policy,
     scan::ScannedModel,
-    settings::{Batching, BatchingMode, DeclaredTensors, Settings, Source},
+    settings::{Batching, BatchingMode, DeclaredTensors, NokDifference, SettingError, Settings, Source},
 };
 use lineside_node_runtime::{
     backend::{Backend, Options, Session, forget_cached, guarded, providers::CPU},
@@ -51,6 +51,7 @@ use crate::{
     elastic::Elasticity,
     model::ReopenSession,
     pipeline::{BoundPipeline, StepSource},
+    rollout::VerdictWords,
     sequence::Sequences,
 };
 
@@ -128,7 +129,7 @@ impl ModelOpener {
             // Also `false` where a process of its own has found a change, and had them checked again.
             let is_as_checked = begun.as_ref().map_or(Ok(true), OpenAttempt::is_as_checked);
             if is_as_checked == Ok(true) {
-                return opened;
+                return opened.and_then(|ready| check_verdicts(ready, &source));
             }
             // It may have been made of other files than those with this hash.
             if let Some(cache) = &self.cache {
@@ -310,6 +311,15 @@ impl ModelOpener {
             guarded(|| measure::measure(session.as_mut(), warmup, batching)).ok().and_then(Result::ok);
         ValidationResult { measured: measured.unwrap_or_default(), run, ..ValidationResult::default() }
     }
+}
+
+/// Rejects a limit for the NOK share of a version that has none.
+fn check_verdicts(ready: ReadyVersion, source: &Source) -> Result<ReadyVersion, String> {
+    if ready.settings.rollout_nok_difference.is_some() && VerdictWords::of(&ready.info).is_empty() {
+        let reason = "this model gives no verdict: define one, such as [predict.verdict], or remove this key";
+        return Err(source.tell(&SettingError::new(NokDifference::KEY, reason)));
+    }
+    Ok(ready)
 }
 
 fn batching(measured: &Measurement, batching: &Batching, scanned: &ScannedModel) -> Result<Decision, String> {

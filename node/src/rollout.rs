@@ -11,8 +11,10 @@
 //! all a moment later. What was decided outlives a restart.
 
 mod decision;
+mod nok_share;
 mod reply;
 mod step;
+mod verdicts;
 
 use std::{
     collections::BTreeMap,
@@ -23,10 +25,13 @@ use std::{
 use arc_swap::ArcSwap;
 use crossbeam_channel::Sender;
 use lineside_disk::{self as disk, SECRET_MODE};
-use lineside_node_repository::{VersionId, settings::RolloutSteps};
+use lineside_node_repository::{
+    VersionId,
+    settings::{NokDifference, RolloutSteps},
+};
 use lineside_wire::{
     Fault, FaultCode, ModelInfo, ModelName, ModelVersion, RolloutInfo, RolloutOrder, RolloutParams,
-    RolloutResult, RolloutState, RolloutStatus,
+    RolloutResult, RolloutState, RolloutStatus, Tensor,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -37,6 +42,7 @@ use crate::{service::NodeState, statistics::now_ms};
 
 pub(crate) use decision::{Route, Side};
 pub(crate) use reply::RolloutReply;
+pub(crate) use verdicts::VerdictWords;
 
 /// Most versions of which it is known how they did. A node has some models, and of each the last few matter.
 const KNOWN_MAX: usize = 256;
@@ -89,6 +95,8 @@ pub(crate) struct NewRollout<'a> {
     pub(crate) id: &'a VersionId,
     pub(crate) from: ModelVersion,
     pub(crate) steps: &'a RolloutSteps,
+    /// The limit, and the words of the old and of the new version.
+    pub(crate) nok: Option<(NokDifference, [VerdictWords; 2])>,
     pub(crate) files: String,
     pub(crate) content: String,
 }
@@ -99,6 +107,8 @@ pub(crate) struct RunningRollout {
     pub(crate) id: VersionId,
     pub(crate) from: ModelVersion,
     rollout: Mutex<Rollout>,
+    /// Of the old and of the new version; `None` where verdicts are not compared.
+    words: Option<[VerdictWords; 2]>,
     verdict: OnceLock<Verdict>,
     changed: Sender<()>,
 }
@@ -118,6 +128,13 @@ impl RunningRollout {
         if let Some(verdict) = verdict {
             self.end(verdict);
         }
+    }
+
+    /// Counts the verdicts of an answer, which is then noted. `outputs` is called only where verdicts are compared.
+    fn count_verdicts<T: AsRef<[Tensor]>>(&self, side: Side, outputs: impl FnOnce() -> T) {
+        let Some([stable, candidate]) = &self.words else { return };
+        let counts = if side == Side::Stable { stable } else { candidate }.count(outputs().as_ref());
+        self.lock().judged(side, counts);
     }
 
     /// The new version does not serve here any more: the one before takes all calls.
@@ -253,13 +270,15 @@ impl Rollouts {
     }
 
     /// A version begins to prove itself; what was known of it before is forgotten.
-    pub(crate) fn begin(&self, NewRollout { id, from, steps, files, content }: NewRollout<'_>) {
+    pub(crate) fn begin(&self, NewRollout { id, from, steps, nok, files, content }: NewRollout<'_>) {
+        let (limit, words) = nok.unzip();
         let mut known = self.lock();
         let lacking = known.heard.is_none().then(Vec::new);
         let running = Arc::new(RunningRollout {
             id: id.clone(),
             from,
-            rollout: Mutex::new(Rollout::new(steps, lacking, Instant::now())),
+            rollout: Mutex::new(Rollout::new(steps, lacking, Instant::now()).with_nok_limit(limit)),
+            words,
             verdict: OnceLock::new(),
             changed: self.changed.clone(),
         });

@@ -31,7 +31,7 @@ pub use file::{Source, nearest};
 pub(crate) use file::{settings_files, settings_place, settings_text};
 pub use folder::Folder;
 pub(crate) use pbtxt::ENSEMBLE;
-pub use rollout::{RolloutShare, RolloutStep, RolloutSteps};
+pub use rollout::{NokDifference, RolloutShare, RolloutStep, RolloutSteps};
 pub use serving::{
     Batching, BatchingMode, Cache, Execution, Generate, ModelLimits, Optimization, ReasoningFormat, Sequence,
     Span, State, Versions, VersionsWord, Warmup,
@@ -50,6 +50,8 @@ pub struct Settings {
     pub place: String,
     /// How a new version takes over from the one before.
     pub rollout: RolloutSteps,
+    /// How far the NOK share of a new version may differ from that of the one before.
+    pub rollout_nok_difference: Option<NokDifference>,
     /// What runs at once.
     pub instances: Instances,
     /// Whether and how requests are joined.

@@ -8,7 +8,7 @@ use lineside_wire::{ModelName, ModelVersion, RolloutState};
 use super::{Loader, Parts, is_by_order};
 use crate::{
     model::Model,
-    rollout::{ABORTED, KnownRollout, NewRollout, Rollouts},
+    rollout::{ABORTED, KnownRollout, NewRollout, Rollouts, VerdictWords},
 };
 
 impl Loader {
@@ -72,7 +72,10 @@ impl Loader {
                     known.went_back.clone_from(&known.loaded);
                 }
                 loaded_models.prefer(&id.name, Some(from));
-                rollouts.begin(NewRollout { id, from, steps, files, content });
+                let stable = loaded_models.find(&id.name, Some(from)).map(|old| VerdictWords::of(&old.info));
+                let words = [stable.unwrap_or_default(), VerdictWords::of(&model.info)];
+                let nok = model.settings.rollout_nok_difference.map(|limit| (limit, words));
+                rollouts.begin(NewRollout { id, from, steps, nok, files, content });
                 retire.iter().copied().filter(|version| *version != from).collect()
             }
             None => {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   waits for the others ─► step 1 ─► step 2 ─► ... ─► proved
-//!                             └─────────┴─ calls fail, end late or take longer with it alone ─► back
+//!                             └─────────┴─ calls fail, end late or take longer with it alone, or the NOK share differs ─► back
 //! ```
 //!
 //! A call that fails with the new version is run again with the old one: only what the old one answers counts against the new
@@ -10,8 +10,10 @@
 
 use std::time::Duration;
 
-use lineside_node_repository::settings::{RolloutShare, RolloutStep, RolloutSteps};
+use lineside_node_repository::settings::{NokDifference, RolloutShare, RolloutStep, RolloutSteps};
 use tokio::time::Instant;
+
+use super::nok_share::{Comparison, VerdictCounts};
 
 /// Failures below which nothing is decided, and of how many calls they have to be one: a model that serves for years has its
 /// share of bad moments.
@@ -36,6 +38,9 @@ const ANSWERS_MIN: u64 = 5;
 
 /// Longest wait for the others to load the new version: one may have no room for it.
 const EVERYWHERE_WITHIN: Duration = Duration::from_secs(10 * 60);
+
+/// The fraction of the golden ratio, in units of 2^-64.
+const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Which version answers a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +107,8 @@ pub(crate) struct Rollout {
     /// Calls that only the old version answered, and what the new one said to the last.
     failures: u64,
     fault: String,
+    /// The verdicts of the present step, where the settings limit their difference.
+    nok: Option<Comparison>,
 }
 
 impl Rollout {
@@ -118,7 +125,13 @@ impl Rollout {
             answered_before: 0,
             failures: 0,
             fault: String::new(),
+            nok: None,
         }
+    }
+
+    /// Also compares the NOK shares, if there is a limit.
+    pub(crate) fn with_nok_limit(self, limit: Option<NokDifference>) -> Self {
+        Self { nok: limit.map(Comparison::new), ..self }
     }
 
     /// What the new version gets now; `None` while it waits for the others.
@@ -131,6 +144,14 @@ impl Rollout {
         match self.step().map(|step| step.share) {
             None => Route::Stable,
             Some(RolloutShare::Shadow) => Route::Both,
+            // Every second call could be that of one camera, or of one cavity of a mould. Multiples of the golden ratio have
+            // no period, and still spread evenly.
+            Some(RolloutShare::Percent(percent)) if self.nok.is_some() => {
+                self.calls += 1;
+                let is_due =
+                    self.calls.wrapping_mul(GOLDEN_RATIO) / (u64::MAX / 100 + 1) < u64::from(percent);
+                if is_due { Route::Candidate } else { Route::Stable }
+            }
             Some(RolloutShare::Percent(percent)) => {
                 let given = |calls: u64| calls * u64::from(percent) / 100;
                 self.calls += 1;
@@ -153,6 +174,20 @@ impl Rollout {
             let at = usize::try_from(record.answered % TIMES_KEPT as u64).unwrap_or_default();
             record.times[at] = took;
         }
+    }
+
+    /// A version has given verdicts.
+    pub(crate) fn judged(&mut self, side: Side, counts: VerdictCounts) {
+        match (&mut self.nok, side) {
+            (Some(nok), Side::Stable) => nok.stable += counts,
+            (Some(nok), Side::Candidate) => nok.candidate += counts,
+            (None, _) => {}
+        }
+    }
+
+    /// The comparison of this step. The last one may give the old version nothing to compare.
+    fn comparison(&self) -> Option<&Comparison> {
+        self.nok.as_ref().filter(|_| self.step().is_some_and(|step| step.share.has_both()))
     }
 
     /// A call ended without an answer while a version worked on it.
@@ -191,6 +226,9 @@ impl Rollout {
                 Some(lacking) => format!("{} still {} to load it", lacking.join(", "), have(lacking.len())),
             });
         };
+        if let Some(reason) = self.comparison().and_then(Comparison::waits_for) {
+            return Some(reason);
+        }
         let answered = self.candidate.answered - self.answered_before;
         let time = self.step().map_or(Duration::ZERO, |step| step.time);
         let is_over = begun + time <= now && answered < ANSWERS_MIN;
@@ -219,6 +257,9 @@ impl Rollout {
         if !is_over || self.candidate.answered < self.answered_before + ANSWERS_MIN {
             return None;
         }
+        if self.comparison().is_some_and(|nok| !nok.is_within_limit()) {
+            return None;
+        }
         self.enter(at + 1, now);
         (self.steps.len() <= at + 1).then_some(Verdict::Proved)
     }
@@ -229,6 +270,8 @@ impl Rollout {
         self.answered_before = self.candidate.answered;
         self.stable.times.clear();
         self.candidate.times.clear();
+        // With another split, a bad lot would weigh more for one version than for the other.
+        self.nok = self.nok.as_ref().map(|nok| Comparison::new(nok.limit));
     }
 
     /// In what the new version is worse than the old one.
@@ -246,6 +289,9 @@ impl Rollout {
         let most = usual + 3.0 * usual.sqrt() + LOST_MORE * calls as f64 + LOST_MIN;
         if most < lost as f64 {
             return Some(format!("{lost} of {calls} calls timed out"));
+        }
+        if let Some(reason) = self.comparison().and_then(Comparison::excess) {
+            return Some(reason);
         }
         let (before, now) = (self.stable.median()?, self.candidate.median()?);
         (before * SLOWER_MAX + SLACK < now)

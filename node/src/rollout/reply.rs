@@ -8,7 +8,9 @@ use std::{
 
 use lineside_mesh::Cancelled;
 use lineside_node_repository::VersionId;
-use lineside_wire::{CallContext, Fault, FaultCode, InferParams, InferResult, PayloadBuilder, RunReport};
+use lineside_wire::{
+    CallContext, Fault, FaultCode, InferParams, InferResult, PayloadBuilder, RunReport, split_pieces,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -133,6 +135,13 @@ impl RolloutReply {
 
     pub(crate) fn answer(self, result: InferResult, report: RunReport, payload: PayloadBuilder) {
         let took = Duration::from_micros(report.run_us);
+        let outputs = || split_pieces(result.outputs.clone(), payload.clone()).unwrap_or_default();
+        match self.part {
+            Part::Stable => self.rollout.count_verdicts(Side::Stable, outputs),
+            Part::Candidate(_) => self.rollout.count_verdicts(Side::Candidate, outputs),
+            // These parts are no fair sample: the new version failed at each of them.
+            Part::Second(_) => {}
+        }
         self.rollout.note(|rollout| match &self.part {
             // What is uncertain counts for the new version, so that a good one is not rolled back.
             Part::Stable => rollout.answered(Side::Stable, took + self.saved.at_most),

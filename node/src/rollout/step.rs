@@ -22,6 +22,7 @@ impl RunningRollout {
             Side::Stable => output.saved.at_most,
             Side::Candidate => output.saved.estimate,
         };
+        self.count_verdicts(side, || &output.tensors);
         self.note(|rollout| rollout.answered(side, output.ran + saved));
     }
 

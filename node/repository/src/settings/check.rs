@@ -55,6 +55,7 @@ impl Settings {
     pub fn check(&self, signature: Option<&Signature>) -> Result<(), SettingError> {
         self.check_versions()?;
         self.check_place()?;
+        self.check_rollout()?;
         self.check_numbers()?;
         self.check_batching()?;
         self.check_queue()?;

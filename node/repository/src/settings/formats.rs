@@ -5,8 +5,19 @@ use lineside_wire::{ModelName, ModelVersion};
 use super::Settings;
 
 /// The top-level keys that a pipeline applies. The others concern what its steps' models have: sessions and tasks.
-const OF_PIPELINE: [&str; 10] =
-    ["steps", "verdict", "outputs", "versions", "copies", "place", "rollout", "queue", "cache", "instances"];
+const OF_PIPELINE: [&str; 11] = [
+    "steps",
+    "verdict",
+    "outputs",
+    "versions",
+    "copies",
+    "place",
+    "rollout",
+    "rollout_nok_difference",
+    "queue",
+    "cache",
+    "instances",
+];
 
 /// The keys that mean something only beside `steps`.
 const NEED_STEPS: [&str; 2] = ["verdict", "outputs"];

@@ -7,7 +7,7 @@ use serde::{
     de::{self, IntoDeserializer as _},
 };
 
-use super::Span;
+use super::{SettingError, Settings, Span};
 
 /// How long a step takes that says nothing of it: some hundred parts of a line, and a person still looks.
 const STEP_TIME: Duration = Duration::from_secs(5 * 60);
@@ -35,6 +35,38 @@ pub enum RolloutShare {
     Shadow,
     /// So many of a hundred calls.
     Percent(u8),
+}
+
+/// By how many percentage points the NOK shares of the two versions may differ, written `"5%"` or `"0.5%"`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct NokDifference(f64);
+
+impl NokDifference {
+    /// Its key in a settings file.
+    pub const KEY: &str = "rollout_nok_difference";
+
+    /// From 0 to 1.
+    pub fn share(self) -> f64 {
+        self.0 / 100.0
+    }
+}
+
+impl Settings {
+    pub(super) fn check_rollout(&self) -> Result<(), SettingError> {
+        let first = self.rollout.0.first();
+        if self.rollout_nok_difference.is_none() || first.is_some_and(|step| step.share.has_both()) {
+            return Ok(());
+        }
+        let reason = "it needs a step in which both versions get parts: write rollout = \"50%, 100%\"";
+        Err(SettingError::new(NokDifference::KEY, reason))
+    }
+}
+
+impl RolloutShare {
+    /// Whether the old version gets calls, too.
+    pub fn has_both(self) -> bool {
+        self < Self::Percent(100)
+    }
 }
 
 impl RolloutSteps {
@@ -110,9 +142,44 @@ impl Serialize for RolloutSteps {
     }
 }
 
+impl fmt::Display for NokDifference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}%", self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for NokDifference {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let value = toml::Value::deserialize(deserializer)?;
+        let percent = value.as_str().and_then(|text| text.strip_suffix('%')?.trim().parse().ok());
+        // Less would take millions of parts to show.
+        percent.filter(|percent| (0.1..100.0).contains(percent)).map(Self).ok_or_else(|| {
+            de::Error::custom(format!("{value} is not a percentage from 0.1% to below 100%: write \"5%\""))
+        })
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nok_difference_is_a_percentage_and_needs_a_step_with_both_versions() {
+        let read = |steps: &str, value: &str| {
+            let text = format!("rollout = {steps:?}\nrollout_nok_difference = {value}");
+            let settings: Settings = toml::from_str(&text).map_err(|error| error.to_string())?;
+            settings.check(None).map_err(|wrong| wrong.reason)?;
+            Ok::<_, String>(settings.rollout_nok_difference.map(NokDifference::share))
+        };
+        assert_eq!(read("shadow", "'0.5%'"), Ok(Some(0.005)));
+        assert_eq!(read("99%, 100%", "'5 %'"), Ok(Some(0.05)));
+        for value in ["0.05", "'5'", "'0%'", "'100%'", "'NaN%'"] {
+            assert!(read("10%", value).unwrap_err().contains("is not a percentage"), "{value}");
+        }
+        for steps in ["", "100%"] {
+            assert!(read(steps, "'5%'").unwrap_err().contains("both versions"), "{steps}");
+        }
+    }
 
     #[test]
     fn steps_are_read_as_people_write_them_and_written_back() {

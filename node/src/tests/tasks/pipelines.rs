@@ -68,6 +68,32 @@ async fn a_canary_without_a_label_of_its_rules_is_rolled_back() {
 }
 
 #[tokio::test]
+async fn canary_of_a_pipeline_or_of_its_step_is_rolled_back_for_its_nok_share() {
+    let limit = "rollout = \"50% 1h\"\nrollout_nok_difference = \"5%\"\n";
+    let judging = |ok: &str| {
+        format!("{}[predict.verdict]\nok = [\"{ok}\"]\n", LAMP.split("[predict.verdict]").next().unwrap())
+    };
+    for (model, settings) in [("panel", PANEL.replace("red", "green")), ("lamp", judging("red"))] {
+        let home = panel();
+        put(&home, "lamp/model.toml", judging("green").as_bytes());
+        let floor = floor(home.path()).await;
+        if model == "lamp" {
+            put(&home, "lamp/2/model.onnx", &std::fs::read(home.path().join("lamp/1/model.onnx")).unwrap());
+        } else {
+            put(&home, "panel/1/model.toml", PANEL.as_bytes());
+        }
+        put(&home, &format!("{model}/2/model.toml"), format!("{limit}{settings}").as_bytes());
+        floor.load(model).await.unwrap();
+        for _ in 0..50 {
+            floor.send(Request::of("panel").image(&png(16, 8, [0, 255, 0]))).await.unwrap();
+        }
+        let reason = || floor.node.models().into_iter().find(|info| info.version.0 == 2)?.reason;
+        let is_named = || reason().is_some_and(|reason| reason.contains("parts are NOK, against 0.0 % of"));
+        crate::tests::floor::eventually(&format!("the rollback of {model}"), is_named).await;
+    }
+}
+
+#[tokio::test]
 async fn known_answers_decide_on_a_node_and_in_a_check() {
     let home = panel();
     let opening = Opening { library: library(), trial: None };

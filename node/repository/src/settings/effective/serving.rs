@@ -2,8 +2,8 @@
 
 use super::{Row, Section, open, row, written};
 use crate::settings::{
-    Batching, Cache, Execution, Generate, Instances, ModelLimits, QueueSettings, RolloutSteps, Sequence,
-    Settings, Versions, Warmup,
+    Batching, Cache, Execution, Generate, Instances, ModelLimits, NokDifference, QueueSettings, RolloutSteps,
+    Sequence, Settings, Versions, Warmup,
 };
 
 /// Returns the sections of a settings file, without those of tasks.
@@ -14,6 +14,7 @@ pub fn sections(settings: &Settings) -> Vec<Section> {
         copies,
         place,
         rollout,
+        rollout_nok_difference,
         instances,
         batching,
         queue,
@@ -37,7 +38,13 @@ pub fn sections(settings: &Settings) -> Vec<Section> {
         there(
             "",
             "Versions, placement and rollout.",
-            vec![self::versions(versions), self::copies(*copies), self::place(place), self::rollout(rollout)],
+            vec![
+                self::versions(versions),
+                self::copies(*copies),
+                self::place(place),
+                self::rollout(rollout),
+                nok_difference(*rollout_nok_difference),
+            ],
         ),
         there("instances", "Concurrency.", self::instances(instances)),
         there("batching", "Dynamic batching, along the first dimension.", self::batching(batching)),
@@ -76,6 +83,18 @@ fn rollout(rollout: &RolloutSteps) -> Row {
     let about = "Canary steps: `\"10%, 50%, 100%\"`, 5 minutes each, or `\"10% 30m\"`, or `\"shadow\"`. If empty, a \
              new version is promoted immediately.";
     row("rollout", rollout, about)
+}
+
+fn nok_difference(limit: Option<NokDifference>) -> Row {
+    let about =
+        "Roll a canary back if its NOK share differs from the serving version's by more percentage points.";
+    open(
+        NokDifference::KEY,
+        limit.and_then(|limit| written(limit.to_string())),
+        "not compared",
+        "\"5%\"",
+        about,
+    )
 }
 
 fn instances(Instances { count, threads, spinning }: &Instances) -> Vec<Row> {
