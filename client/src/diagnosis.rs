@@ -64,6 +64,10 @@ pub mod subject {
     pub const ROUTES: &str = "routes";
     /// A station does not run, or its camera, PLC or model fails.
     pub const STATIONS: &str = "stations";
+    /// Inspection records or their images are lost.
+    pub const RECORDS: &str = "records";
+    /// A NOK share has jumped, or a busy station is silent.
+    pub const QUALITY: &str = "quality";
 }
 
 /// One problem or warning of a cluster.

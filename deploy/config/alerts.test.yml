@@ -187,3 +187,33 @@ tests:
       - expr: count by (alertname, station) (ALERTS{alertstate="firing"})
         eval_time: 12m
         exp_samples: []
+
+  - name: the NOK share jumps at one of two gateways, another falls to zero, and a station falls silent
+    interval: 1m
+    input_series:
+      - { series: 'lineside_models_ready', values: 2x20 }
+      - { series: 'lineside_quality_warning{instance="a", model="weld", kind="nok_rise"}', values: 0 0 1x3 0x10 }
+      - { series: 'lineside_quality_warning{instance="b", model="weld", kind="nok_rise"}', values: 0x20 }
+      - { series: 'lineside_quality_warning{model="seam", station="belt", kind="nok_fall"}', values: 0 0 1x3 0x10 }
+      - { series: 'lineside_quality_warning{model="weld", station="press", kind="silent"}', values: 0 0 1x3 0x10 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+      - expr: count by (alertname, model, station) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{alertname="LinesideNokShareJumped", model="weld"}', value: 1 }
+          - { labels: '{alertname="LinesideNoNokParts", model="seam", station="belt"}', value: 1 }
+          - { labels: '{alertname="LinesideStationSilent", model="weld", station="press"}', value: 1 }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples: []
+    alert_rule_test:
+      - alertname: LinesideNokShareJumped
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, model: weld }
+            exp_annotations:
+              summary: weld finds far more NOK parts than usual
+              description: "Check the parts, the camera and the light. The shares: lineside status"

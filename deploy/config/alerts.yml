@@ -112,7 +112,6 @@ groups:
           summary: "{{ $value | humanizePercentage }} of today's {{ $labels.unit }} for {{ $labels.upstream }} are used"
           description: "The budget begins anew at midnight (UTC). Which routes use it: lineside upstreams"
 
-      # Every problem of `lineside status`, also one that has no rule of its own.
       - alert: LinesideStationProblem
         expr: max by (model) (lineside_diagnostics{about="stations"}) > 0
         for: 30s
@@ -138,6 +137,29 @@ groups:
           summary: "{{ $labels.station }} was triggered while it was busy"
           description: "Compare the line's cycle time with lineside_station_duration_seconds."
 
+      # The gateways test the shares and gaps: see docs/operations/quality.md.
+      - alert: LinesideNokShareJumped
+        expr: max by (model, station) (lineside_quality_warning{kind="nok_rise"}) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ or $labels.station $labels.model }} finds far more NOK parts than usual"
+          description: "Check the parts, the camera and the light. The shares: lineside status"
+
+      - alert: LinesideNoNokParts
+        expr: max by (model, station) (lineside_quality_warning{kind="nok_fall"}) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ or $labels.station $labels.model }} finds no NOK part any more"
+          description: "Check that it still rejects a bad part."
+
+      - alert: LinesideStationSilent
+        expr: max by (model, station) (lineside_quality_warning{kind="silent"}) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.station }} was busy and gets no more parts"
+          description: "Check the line and the trigger. Mute this alert outside the shifts."
+
+      # Every problem of `lineside status`, also one that has no rule of its own.
       - alert: LinesideDegraded
         expr: max(lineside_degraded) == 1
         for: 5m

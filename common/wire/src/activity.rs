@@ -14,6 +14,30 @@ pub struct ActivityResult {
     /// Another number whenever a job that is kept there has changed.
     #[serde(default)]
     pub jobs: u64,
+    /// The verdicts of models and stations, by model and then by station.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parts: Vec<PartCounts>,
+}
+
+/// The parts of one station, or of one model with all its stations. Each list has a count per minute, the present one last.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PartCounts {
+    /// The model, or the station's model.
+    pub model: ModelName,
+    /// `None` for the model's total.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub station: Option<String>,
+    /// Parts that passed.
+    pub ok: Vec<u32>,
+    /// Parts that failed.
+    pub nok: Vec<u32>,
+    /// Parts about which the model was in doubt.
+    pub unsure: Vec<u32>,
+    /// Parts that got no verdict.
+    pub error: Vec<u32>,
+    /// `nok_rise`, `nok_fall` or `silent`; further ones may come. A model's total does not repeat those of its stations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// What one model did, all its versions together. Requests that failed by their caller's own fault are not counted.
@@ -44,11 +68,29 @@ impl ActivityResult {
     /// The 99th percentile is then that of the slower gateway: no call of both together is told faster than it was.
     pub fn add(&mut self, other: Self) {
         self.jobs = self.jobs.wrapping_add(other.jobs);
+        other.parts.into_iter().for_each(|counts| counts.add_to(&mut self.parts));
         for model in other.models {
             match self.models.iter_mut().find(|own| own.name == model.name) {
                 Some(own) => own.add(&model),
                 None => self.models.push(model),
             }
+        }
+    }
+}
+
+impl PartCounts {
+    /// Adds these counts to those of the same model and station in a sorted list.
+    pub fn add_to(self, all: &mut Vec<Self>) {
+        match all.binary_search_by(|own| (&own.model, &own.station).cmp(&(&self.model, &self.station))) {
+            Ok(at) => {
+                let own = &mut all[at];
+                add_minutes(&mut own.ok, &self.ok);
+                add_minutes(&mut own.nok, &self.nok);
+                add_minutes(&mut own.unsure, &self.unsure);
+                add_minutes(&mut own.error, &self.error);
+                own.warning = own.warning.take().or(self.warning);
+            }
+            Err(at) => all.insert(at, self),
         }
     }
 }
@@ -86,7 +128,7 @@ mod tests {
         let failed = vec![1; calls.len()];
         let model =
             ModelActivity { name, calls, failed, rate: 0.5, calls_now: 3, failed_now: 1, p99_us, verdicts };
-        ActivityResult { models: vec![model], jobs: 1 }
+        ActivityResult { models: vec![model], jobs: 1, parts: Vec::new() }
     }
 
     #[test]

@@ -32,6 +32,8 @@ use prometheus_client::{
     registry::Registry,
 };
 
+pub use lineside_records_quality as quality;
+
 pub use inferences::{Outcome, Pending, STEPS, Totals, longest};
 pub use plain::{CONTENT_TYPE as PLAIN, plain, wants_plain};
 pub(crate) use refused::Reason;
@@ -55,6 +57,8 @@ pub struct Metrics {
     http: Arc<http::Requests>,
     inferences: Arc<inferences::Inferences>,
     requests: Arc<requests::ModelRequests>,
+    /// Verdicts and scores, and the warnings about them.
+    pub quality: quality::Quality,
     pub in_flight: Gauge<i64, AtomicI64>,
     pub connections: Gauge<i64, AtomicI64>,
     attempts: Counter,
@@ -91,6 +95,8 @@ impl Default for Metrics {
         r.register_collector(Box::new(Arc::clone(&http)));
         r.register_collector(Box::new(Arc::clone(&inferences)));
         r.register_collector(Box::new(Arc::clone(&requests)));
+        let quality = quality::Quality::default();
+        r.register_collector(Box::new(quality.clone()));
         r.register("lineside_http_in_flight", "Requests in progress", in_flight.clone());
         r.register("lineside_http_connections", "Open connections", connections.clone());
         r.register("lineside_infer_attempts", "Inference attempts", attempts.clone());
@@ -112,6 +118,7 @@ impl Default for Metrics {
             http,
             inferences,
             requests,
+            quality,
             in_flight,
             connections,
             attempts,

@@ -5,7 +5,8 @@
 //! request counters ──┴─► rejections ────┼─► diagnostics ─► gossip ─► Roster::diagnostics ─► status, web UI, metrics
 //! job store, webhooks ─► waiting_jobs ──┤
 //! folders, brokers ────► brokers ───────┤
-//! upstreams and routes ► upstreams ─────┘
+//! upstreams and routes ► upstreams ─────┤
+//! verdicts ────────────► quality ───────┘
 //! ```
 //!
 //! This file is the driver; the modules are pure.
@@ -23,9 +24,13 @@ use lineside_client::subject;
 use lineside_discovery::Discovery;
 use lineside_gateway::{Services, upstream_report::UpstreamReport};
 use lineside_wire::{Diagnostic, Severity, problem};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use super::{local_member::LocalMember, state::ClusterState};
+use crate::{config::Config, quality};
 use rejections::Rejections;
 use survey::Survey;
 use versions::Differences;
@@ -49,13 +54,15 @@ pub(crate) struct HealthMonitor {
     pub(crate) gateway: Option<Arc<Services>>,
     /// Reads the state of the gateway's upstreams and routes.
     pub(crate) upstreams: Box<dyn Fn() -> UpstreamReport + Send + Sync>,
+    /// The settings in force.
+    pub(crate) settings: watch::Receiver<Arc<Config>>,
 }
 
 impl HealthMonitor {
     /// Keeps this member's diagnostics up to date, until it is aborted.
     pub(crate) async fn run(self) -> &'static str {
         // Separate loops: a job store whose disk hangs must not stop the checks of models.
-        tokio::join!(self.check_models(), self.check_jobs(), self.check_upstreams());
+        tokio::join!(self.check_models(), self.check_jobs(), self.check_upstreams(), self.check_quality());
         "the health monitor"
     }
 
@@ -111,6 +118,16 @@ impl HealthMonitor {
             for (about, problems) in upstreams::problems(&(self.upstreams)()) {
                 self.publish(about, problems);
             }
+        }
+    }
+
+    async fn check_quality(&self) {
+        let Some(gateway) = &self.gateway else { return };
+        loop {
+            let config = Arc::clone(&self.settings.borrow());
+            let warnings = gateway.shared.metrics.quality.check(&config.quality, Instant::now());
+            self.publish(subject::QUALITY, warnings.iter().map(quality::diagnostic).collect());
+            sleep(MODELS_INTERVAL).await;
         }
     }
 

@@ -9,12 +9,16 @@ use std::{
     },
 };
 
+use lineside_records_quality::StationQuality;
 use lineside_station::{ErrorCode, Inspection, Observer, Status};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric as _},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge, histogram::Histogram},
 };
+use tokio::time::Instant;
+
+use crate::quality;
 
 /// Upper bounds of the buckets, in seconds: from a small model behind a fast camera to far beyond the default deadline.
 const BUCKETS: [f64; 13] = [0.005, 0.01, 0.02, 0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1.0, 2.0, 5.0, 10.0];
@@ -25,17 +29,19 @@ pub(super) struct Tally {
     /// Every reason from the start, so that the first error shows as an increase.
     errors: BTreeMap<&'static str, AtomicU64>,
     durations: Histogram,
+    quality: StationQuality,
 }
 
-impl Default for Tally {
-    fn default() -> Self {
+impl Tally {
+    pub(super) fn new(quality: StationQuality) -> Self {
         let errors = ErrorCode::ALL.iter().map(|code| (code.name(), AtomicU64::new(0))).collect();
-        Self { errors, durations: Histogram::new(BUCKETS) }
+        Self { errors, durations: Histogram::new(BUCKETS), quality }
     }
 }
 
 impl Observer for Tally {
     fn observe(&self, inspection: &Inspection) {
+        self.quality.observe(quality::part(inspection), Instant::now());
         self.durations.observe(inspection.total.as_secs_f64());
         if let Some(count) = inspection.error.as_ref().and_then(|error| self.errors.get(error.name)) {
             count.fetch_add(1, Ordering::Relaxed);

@@ -1,0 +1,55 @@
+//! Gives the verdicts of requests and stations to the quality monitor, and words its warnings as diagnostics.
+
+use std::sync::Arc;
+
+use lineside_client::subject;
+use lineside_gateway::{
+    Shared,
+    observe::{self, Prediction, PredictionObserver},
+};
+use lineside_records_quality::{Part, Quality, Verdict, Warning};
+use lineside_station::{Inspection, Outcome};
+use lineside_wire::{Diagnostic, ModelVersion, Severity};
+use tokio::time::Instant;
+
+/// Counts the predictions of a gateway from now on. Stations count their own, as their PLC was told them.
+pub(crate) fn observe_requests(shared: &Shared) {
+    shared.observers.add(Arc::new(RequestObserver(shared.metrics.quality.clone())));
+}
+
+struct RequestObserver(Quality);
+
+impl PredictionObserver for RequestObserver {
+    fn observe(&self, prediction: &Prediction<'_>) {
+        let verdict = match prediction.verdict {
+            observe::Verdict::None => return,
+            observe::Verdict::Ok => Verdict::Ok,
+            observe::Verdict::Nok => Verdict::Nok,
+            observe::Verdict::Unsure => Verdict::Unsure,
+            observe::Verdict::Error => Verdict::Error,
+        };
+        let part = Part { version: prediction.version, verdict, score: prediction.score };
+        self.0.observe(prediction.model.as_str(), part, Instant::now());
+    }
+}
+
+/// The part of a station's inspection.
+pub(crate) fn part(inspection: &Inspection) -> Part {
+    let verdict = match inspection.result {
+        Outcome::Ok => Verdict::Ok,
+        Outcome::Nok => Verdict::Nok,
+        Outcome::Error(_) => Verdict::Error,
+    };
+    let version = inspection.model_version.as_ref().and_then(|version| version.parse().ok());
+    Part { version: version.map(ModelVersion), verdict, score: inspection.score }
+}
+
+/// Bad parts are no fault of the cluster, which stays healthy.
+pub(crate) fn diagnostic(warning: &Warning) -> Diagnostic {
+    Diagnostic {
+        severity: Severity::Warning,
+        about: subject::QUALITY.to_owned(),
+        model: warning.model.parse().ok(),
+        message: warning.to_string(),
+    }
+}

@@ -1,0 +1,64 @@
+//! Counts the verdicts of one gateway, and warns when a NOK share jumps or a busy station falls silent.
+//!
+//! ```text
+//! prediction, inspection ─► monitor ─► source ─┬─► rise, fall, silence ─► warning ─► status, web UI, alerts
+//!                                              ├─► minutes ─► web UI
+//!                                              └─► metrics ─► Prometheus
+//! ```
+//!
+//! It needs no records, keeps nothing on disk and reads no clock. Only `monitor` has locks.
+
+mod fall;
+mod metrics;
+mod minutes;
+mod monitor;
+mod rise;
+mod settings;
+mod share;
+mod silence;
+mod source;
+mod warning;
+
+use lineside_wire::ModelVersion;
+
+pub use monitor::{Quality, StationQuality};
+pub use settings::{AcceptedNok, InvalidAcceptedNok, Settings};
+pub use warning::{Finding, Warning};
+
+/// What became of a part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It passed.
+    Ok,
+    /// It failed.
+    Nok,
+    /// The model's doubt was not resolved.
+    Unsure,
+    /// It got no verdict.
+    Error,
+}
+
+/// One inspected part.
+#[derive(Clone, Copy, Debug)]
+pub struct Part {
+    /// The version of the model that ran, if one did.
+    pub version: Option<ModelVersion>,
+    /// What became of it.
+    pub verdict: Verdict,
+    /// The score of the best label or box, or the anomaly score.
+    pub score: Option<f64>,
+}
+
+impl Verdict {
+    /// In the order of their discriminants, by which counters are indexed.
+    const ALL: [Self; 4] = [Self::Ok, Self::Nok, Self::Unsure, Self::Error];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Nok => "nok",
+            Self::Unsure => "unsure",
+            Self::Error => "error",
+        }
+    }
+}
