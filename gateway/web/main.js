@@ -14,6 +14,7 @@ import * as parts from "./parts.js";
 import * as requests from "./requests.js";
 import { sweep } from "./resource.js";
 import * as upstreams from "./upstreams.js";
+import { dismissConfirmation } from "./widgets.js";
 import { exact, t } from "./words.js";
 
 /** @type {Record<string, {title: string, view: (rest: string, query: Record<string, string>) => import("./dom.js").Child, isListed?: () => boolean}>} */
@@ -168,6 +169,7 @@ let lastView = route().name;
 addEventListener("hashchange", () => {
   takeLogin();
   requests.close();
+  dismissConfirmation();
   draw();
   const { name } = route();
   // A part opens over its gallery, which keeps its place.

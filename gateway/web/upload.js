@@ -67,7 +67,7 @@ function uploadForm(target, files) {
 
 /** @param {string} name @param {File[]} files */
 function send(name, files) {
-  const own = upload;
+  const [own, address] = [upload, location.hash];
   // Unlike `fetch`, it reports how much was sent.
   const request = new XMLHttpRequest();
   const query = files.slice(0, -1).map((file) => `with=${encodeURIComponent(file.name)}:${file.size}`).join("&");
@@ -85,7 +85,8 @@ function send(name, files) {
       return changed();
     }
     upload = { target: name, done: response };
-    if (!own.target) location.hash = `models/${encodeURIComponent(name)}`;
+    // A large file takes minutes: who has moved on meanwhile stays there.
+    if (location.hash === address) location.hash = `models/${encodeURIComponent(name)}`;
     changed();
   };
   Object.assign(own, { request, sent: 0, error: undefined });

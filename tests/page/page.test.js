@@ -4,63 +4,16 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
-import { createRequire } from "node:module";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
+import { assertAccessible, assertFits, browser, faults, go, open, shot } from "./browser.js";
 import { Cluster, OUT, ROOT, until } from "./cluster.js";
 
-const modules = createRequire(join(ROOT, "target/page-modules/package.json"));
-const { chromium } = modules("playwright-core");
-const AXE = modules.resolve("axe-core/axe.min.js");
+const VIEWS = ["overview", "parts", "machines", "models", "models/add", "models/marks", "models/table-classes", "requests", "jobs", "upstreams"];
 
-const VIEWS = ["now", "machines", "models", "models/add", "models/marks", "models/table-classes", "requests", "jobs", "upstreams"];
-
-const browserPath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
-// Without these it looks for the hosts of its makers.
-const quiet = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run", "--disable-quic"];
-const browser = await chromium.launch({ executablePath: browserPath, args: quiet });
 const cluster = new Cluster();
-/** What no page may ever do. @type {string[]} */
-const faults = [];
-after(async () => {
-  await browser.close();
-  cluster.close();
-});
-mkdirSync(join(OUT, "screenshots"), { recursive: true });
-
-/** A tab that writes down what must not happen in it. */
-async function open(address, options = {}) {
-  const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, locale: "en-GB", ...options });
-  // To see a change without a build: the files of the page as they are now.
-  if (process.env.LINESIDE_PAGE_FILES) {
-    await context.route("**/page/*", async (route) => {
-      const response = await route.fetch().catch(() => null);
-      if (!response) return route.abort();
-      const name = new URL(route.request().url()).pathname.split("/").at(-1);
-      await route.fulfill({ response, body: readFileSync(join(ROOT, "gateway/web", name)) });
-    });
-  }
-  const page = await context.newPage();
-  page.setDefaultTimeout(30_000);
-  const own = new URL(address).host;
-  page.on("console", (message) => message.type() === "error" && faults.push(message.text()));
-  page.on("pageerror", (error) => faults.push(error.message));
-  page.on("dialog", (dialog) => faults.push(`a dialog: ${dialog.message()}`));
-  page.on("request", (request) => {
-    const url = new URL(request.url());
-    if (url.host !== own && url.protocol !== "blob:") faults.push(`a request to ${url}`);
-  });
-  await page.goto(address);
-  return page;
-}
-
-const shot = (page, name) => page.screenshot({ path: join(OUT, "screenshots", `${name}.png`) });
-
-/** Goes to a view as a person does who knows its address. */
-async function go(page, view) {
-  await page.evaluate((hash) => (location.hash = hash), view);
-}
+after(() => cluster.close());
 
 await cluster.start("press", ["up"], true);
 const [login] = await until("the greeting", () => /http:\/\/\S+#login=\S+/.exec(cluster.terminal("press")));
@@ -69,7 +22,7 @@ const page = await open(login);
 test("who has read nothing gets from the printed address to a first answer", async () => {
   await page.getByRole("heading", { name: "Everything is healthy" }).waitFor();
   assert.equal(new URL(page.url()).hash, "", "the login is in no history");
-  await page.getByRole("link", { name: "add", exact: true }).or(page.locator(".field", { hasText: "add" })).first().click();
+  await page.getByRole("link", { name: "add", exact: true }).click();
   await page.getByRole("button", { name: "Run", exact: true }).click();
   await page.locator(".outputs .values", { hasText: "2" }).waitFor();
 });
@@ -90,29 +43,30 @@ test("a third one takes part, and all are on the map", async () => {
   await cluster.start("paint", cluster.run("token", "create").split(" ").slice(1));
   await cluster.settle();
   await page.getByRole("heading", { name: "3 machines" }).waitFor();
+  for (const name of ["CPU", "Memory", "Disk", "Share of the work"]) await until(name, async () => (await page.getByRole("meter", { name }).count()) === 3);
   await shot(page, "machines");
 });
 
 test("every view follows every other one", async () => {
-  for (const view of ["Now", "Requests", "Models", "Now", "Jobs", "Machines", "Now"]) {
+  for (const view of ["Overview", "Requests", "Models", "Overview", "Jobs", "Parts", "Keys", "Machines", "Overview"]) {
     await page.getByRole("navigation").getByRole("link", { name: view }).click();
     await page.locator(`main.${view.toLowerCase()}`).waitFor();
   }
-  for (const typed of ["constructor", "models/100%"]) {
+  for (const typed of ["constructor", "now", "models/100%", "parts?range=constructor"]) {
     await go(page, typed);
     await page.locator("main :is(h1, h2)").first().waitFor();
   }
 });
 
 /** Sends a PNG file to the model that is shown. */
-const chooseImage = () => page.locator(".drop input").setInputFiles(join(ROOT, "models/samples/color/green.png"));
+const chooseImage = () => page.locator(".try .drop input").setInputFiles(join(ROOT, "models/samples/color/green.png"));
 
 /** Answers the next request for a prediction with this document, for what no small model gives on every input. */
 const predictOnce = (json) => page.route("**/predict", (route) => route.fulfill({ json }), { times: 1 });
 
 test("an anomaly detector shows its score and its heat map", async () => {
   await go(page, "models/anomaly");
-  await page.getByRole("article", { name: "anomaly" }).locator(".drop").waitFor();
+  await page.getByRole("article", { name: "anomaly" }).locator(".try .drop").waitFor();
   await chooseImage();
   await page.getByRole("meter", { name: "Anomaly score" }).waitFor();
   await page.locator("svg.boxes rect.heat").waitFor();
@@ -121,7 +75,7 @@ test("an anomaly detector shows its score and its heat map", async () => {
 
 test("polygons, visible keypoints and rotated boxes are drawn, and a cut list says so", async () => {
   await go(page, "models/marks");
-  await page.getByRole("article", { name: "marks" }).locator(".drop").waitFor();
+  await page.getByRole("article", { name: "marks" }).locator(".try .drop").waitFor();
   const corners = [[4, 1], [8, 4], [4, 8], [1, 4]];
   const box = { label: "bolt", index: 0, score: 0.9, box: [1, 1, 8, 8] };
   await predictOnce({ boxes: [{ ...box, polygons: [corners], keypoints: [[2, 2, 0.9], [3, 3, 0.1]] }, { ...box, rotated: { corners } }], truncated: true });
@@ -134,10 +88,10 @@ test("polygons, visible keypoints and rotated boxes are drawn, and a cut list sa
 test("a pipeline shows its boxes with their second labels, and its steps, also on a phone and in every language", async () => {
   for (const [locale, width, version] of [["en", 1280, "Version 1"], ["de", 320, "Version 1"], ["zh-CN", 320, "版本 1"]]) {
     const tab = await open(`${cluster.http("press")}/#models/tray-inspection`, { locale, viewport: { width, height: 900 } });
-    await tab.locator(".drop input").setInputFiles(join(ROOT, "models/samples/tray-inspection/scratched.png"));
+    await tab.locator(".try .drop input").setInputFiles(join(ROOT, "models/samples/tray-inspection/scratched.png"));
     await tab.locator(".prediction .word", { hasText: "NOK" }).waitFor();
     await until("six boxes", async () => (await tab.locator("svg.boxes rect").count()) === 6);
-    const counts = [tab.locator("svg.boxes text", { hasText: /^ok / }), tab.locator("svg.boxes text", { hasText: /^scratch / }), tab.locator("svg.boxes rect.bad")];
+    const counts = [tab.locator("svg.boxes rect.good"), tab.locator("svg.boxes text", { hasText: /^scratch [\d.,]+\s%$/ }), tab.locator("svg.boxes rect.bad")];
     assert.deepEqual(await Promise.all(counts.map((found) => found.count())), [5, 1, 1]);
     const steps = await tab.locator(".steps tbody tr").allTextContents();
     assert.match(steps.join("\n"), new RegExp(`^partspart-finder${version}[\\d.,]+ [µm]?s\nsurfacesurface-defects${version}[\\d.,]+ [µm]?s$`));
@@ -149,7 +103,7 @@ test("a pipeline shows its boxes with their second labels, and its steps, also o
 
 test("regions, nested boxes, whole-image results and skipped steps are shown, and their names stay text", async () => {
   await go(page, "models/tray-inspection");
-  await page.getByRole("article", { name: "tray-inspection" }).locator(".drop").waitFor();
+  await page.getByRole("article", { name: "tray-inspection" }).locator(".try .drop").waitFor();
   const name = "<img src=x onerror=alert(1)>";
   const inner = { label: "bolt", index: 0, score: 0.9, box: [4, 4, 20, 20], results: { rust: { anomaly: { score: 0.75, anomalous: true } } } };
   await predictOnce({
@@ -159,7 +113,7 @@ test("regions, nested boxes, whole-image results and skipped steps are shown, an
   });
   await chooseImage();
   await until("both boxes", async () => (await page.locator("svg.boxes rect").count()) === 2);
-  assert.deepEqual(await page.locator("svg.boxes text").allTextContents(), ["left", `${name} 0.5`, "bolt 0.9", "anomalous 0.75"]);
+  assert.deepEqual(await page.locator("svg.boxes text").allTextContents(), ["left", `${name} 50\u00a0%`, "bolt 90\u00a0%", "anomalous 0.75"]);
   const text = await page.locator(".prediction").innerText();
   assert.match(text, /rule ok \[true\].*skipped/s);
   assert.doesNotMatch(text, /NaN|undefined/);
@@ -202,7 +156,7 @@ test("a table is pasted or chosen, and each row gets its class", async () => {
   await page.getByRole("button", { name: "Run", exact: true }).click();
   await until("the example's row", async () => (await classes.count()) === 1);
   const buffer = Buffer.from("\ufefftemperature;pressure\r\n71,5;2,1\r\n20;1\r\n");
-  await page.locator(".drop input").setInputFiles({ name: "shift.csv", mimeType: "application/vnd.ms-excel", buffer });
+  await page.locator(".try .drop input").setInputFiles({ name: "shift.csv", mimeType: "application/vnd.ms-excel", buffer });
   await until("the file's rows", async () => (await classes.count()) === 2);
   await shot(page, "table");
 });
@@ -224,7 +178,7 @@ test("the snippets run as they stand", async () => {
 
 test("a picture dropped on a model gets its boxes and a verdict, and labels stay text", async () => {
   await go(page, "models/marks");
-  const drop = page.getByRole("article", { name: "marks" }).locator(".drop");
+  const drop = page.getByRole("article", { name: "marks" }).locator(".try .drop");
   await drop.waitFor();
   // A plate with three marks, drawn here.
   const file = await page.evaluateHandle(async () => {
@@ -249,23 +203,44 @@ test("a picture dropped on a model gets its boxes and a verdict, and labels stay
   await drop.dispatchEvent("drop", { dataTransfer: file });
   await page.locator(".prediction .word", { hasText: "NOK" }).waitFor();
   await until("three boxes", async () => (await page.locator("svg.boxes rect").count()) === 3);
-  assert.match(await page.locator("svg.boxes text").first().textContent(), /^<img src=x onerror="alert\(1\)"> 0\.\d+/);
+  assert.match(await page.locator("svg.boxes text").first().textContent(), /^<img src=x onerror="alert\(1\)"> [\d.]+\s%/);
   assert.equal(await page.locator("main img").count(), 1, "the picture and no other");
   await shot(page, "picture");
 });
 
-test("a text streams, and can be stopped", async () => {
+test("scores at both ends stay short, and on one line", async () => {
+  await predictOnce({ labels: [0.99999, 0.5, 1e-9].map((score, index) => ({ label: "crack", index, score })) });
+  await chooseImage();
+  const scores = page.locator(".prediction li span:last-child");
+  await until("three scores", async () => (await scores.allTextContents()).join().replaceAll("\u00a0", " ") === "99.9 %,50 %,< 0.1 %");
+  const heights = await scores.evaluateAll((all) => all.map((it) => it.offsetHeight));
+  assert.equal(new Set(heights).size, 1);
+});
+
+test("a conversation streams, can be stopped, and sends its earlier turns", async () => {
   await go(page, "models/talk");
-  await page.getByLabel("Your question").fill("<script>alert(1)</script> ~");
-  await page.getByRole("button", { name: "Ask" }).click();
-  const answer = page.locator(".answer");
-  await until("the text grows", async () => (await answer.innerText()).length > 5);
-  const stop = page.getByRole("button", { name: "Stop" });
-  // The text may come to its own end first.
-  if (await stop.isVisible()) await stop.click({ timeout: 5_000 }).catch(() => {});
-  await page.getByRole("button", { name: "Ask" }).waitFor();
+  const say = async (text) => {
+    const request = page.waitForRequest("**/v1/chat/completions");
+    await page.getByLabel("Your question").fill(text);
+    await page.keyboard.press("Enter");
+    const { messages } = (await request).postDataJSON();
+    await until("the text grows", async () => (await page.locator(".answer").count()) === (messages.length + 1) / 2);
+    const stop = page.getByRole("button", { name: "Stop" });
+    // The text may come to its own end first.
+    if (await stop.isVisible()) await stop.click({ timeout: 2_000 }).catch(() => {});
+    await page.getByRole("button", { name: "Ask" }).waitFor();
+    return messages.map(({ role }) => role);
+  };
+  const events = 'data: {"choices":[{"delta":{"content":"<b>rust</b>"}}]}\n\n';
+  // The small model's own response would fill its context.
+  await page.route("**/v1/chat/completions", (route) => route.fulfill({ body: events }), { times: 1 });
+  assert.deepEqual(await say("<script>alert(1)</script>"), ["user"]);
+  assert.deepEqual(await say("the weld ~"), ["user", "assistant", "user"]);
+  assert.equal(await page.locator(".answer").first().innerText(), "<b>rust</b>");
   await page.getByText(/tokens?, .* per second/).waitFor();
   await shot(page, "text");
+  await page.getByRole("button", { name: "New conversation" }).click();
+  await page.getByRole("log").waitFor({ state: "detached" });
 });
 
 test("texts are compared", async () => {
@@ -278,7 +253,12 @@ test("texts are compared", async () => {
 test("without a key the page looks, and changes and shows nothing of others", async () => {
   const anonymous = await open(`${cluster.http("press")}/#machines`);
   await anonymous.getByRole("heading", { name: "weld" }).waitFor();
-  assert.equal(await anonymous.getByRole("button", { name: /Cordon|Uncordon|Shut down/ }).count(), 0);
+  assert.equal(await anonymous.getByRole("button", { name: /Cordon|Uncordon|Shut down|Add a machine/ }).count(), 0);
+  await go(anonymous, "models/add");
+  await anonymous.getByRole("table", { name: "Versions" }).waitFor();
+  assert.equal(await anonymous.locator("input[type=file]").or(anonymous.getByRole("button", { name: /Unload|Roll back/ })).or(anonymous.getByRole("link", { name: "Keys" })).count(), 0);
+  await go(anonymous, "parts");
+  await anonymous.getByText("Log in to see the inspected parts").waitFor();
   await go(anonymous, "requests");
   await anonymous.locator(".list .link").first().click();
   assert.equal(await anonymous.locator(".more img, .more pre").count(), 0);
@@ -305,7 +285,7 @@ test("a key that may do everything with models cannot shut a machine down", asyn
 
 test("the last pictures are seen again by whoever may", async () => {
   await go(page, "requests");
-  await page.locator("tr", { hasText: "marks" }).locator("button").first().click();
+  await page.locator("tr", { hasText: /marks.*NOK/ }).locator("button").first().click();
   await page.locator(".more pre", { hasText: "NOK" }).waitFor();
   await page.getByRole("button", { name: "Run again" }).click();
   // The new answer says which model it is of.
@@ -313,21 +293,34 @@ test("the last pictures are seen again by whoever may", async () => {
   await shot(page, "requests");
 });
 
-test("a long list shows its latest requests first, and all to whoever wants them", async () => {
-  const wrong = () => fetch(`${cluster.http("press")}/v2/models/none/infer`, { method: "POST", body: "{}" });
-  for (let count = 0; count < 20; count++) assert.equal((await wrong()).status, 404);
+test("equal errors are one row, the lists hold still while one is open, and a long one shows all on request", async () => {
+  const wrong = async (model) => assert.equal((await fetch(`${cluster.http("press")}/v2/models/${model}/infer`, { method: "POST", body: "{}" })).status, 404);
+  const errors = page.getByRole("table", { name: "Recent errors" });
+  // The request of the test before is still open.
+  await page.getByText("The lists hold still").waitFor();
+  for (let count = 0; count < 3; count++) await wrong("none");
+  const other = await open(`${cluster.http("press")}/#requests`);
+  await other.getByRole("table", { name: "Recent errors" }).getByRole("row", { name: /none.*×3/ }).waitFor();
+  await other.context().close();
+  assert.equal(await errors.getByRole("row", { name: /none/ }).count(), 0);
+  await page.getByRole("button", { expanded: true }).click();
+  await errors.getByRole("row", { name: /none.*×3/ }).waitFor();
+  for (let count = 0; count < 20; count++) await wrong(`none-${count}`);
   // The list of all requests has such a button too, and may get it first.
   await page.locator("section", { hasText: "Recent errors" }).getByRole("button", { name: /Show all/ }).click();
-  await page.getByRole("table", { name: "Recent errors" }).locator("tbody tr").nth(19).waitFor();
+  await errors.locator("tbody tr").nth(19).waitFor();
 });
 
-test("a job can be followed and cancelled", async () => {
+test("a job is cancelled by an operator, and not without a login", async () => {
   const body = JSON.stringify({ model: "add", input: { a: [1], b: [2] }, scheduled_at: "2099-01-01T00:00:00Z" });
   await fetch(`${cluster.http("press")}/v1/predictions`, { method: "POST", body });
   const anonymous = await open(`${cluster.http("press")}/#jobs`);
-  await anonymous.locator("tbody").getByRole("button", { name: "Cancel" }).click();
+  await anonymous.locator("td", { hasText: "queued" }).waitFor();
+  assert.equal(await anonymous.locator("tbody").getByRole("button", { name: "Cancel" }).count(), 0);
+  await go(page, "jobs");
+  await page.locator("tbody").getByRole("button", { name: "Cancel" }).click();
   await anonymous.locator("td", { hasText: "cancelled" }).waitFor();
-  await shot(anonymous, "jobs");
+  await shot(page, "jobs");
   await anonymous.context().close();
 });
 
@@ -340,14 +333,14 @@ test("a cordoned machine takes no work until it is told to", async () => {
 });
 
 test("a killed machine is silent, then down, and works again when it is back", async () => {
-  await go(page, "now");
+  await go(page, "overview");
   let isOver = false;
   const body = JSON.stringify({ a: [1], b: [2] });
   const load = (async () => {
     while (!isOver) await fetch(`${cluster.http("press")}/v2/models/add/generate`, { method: "POST", body }).then((answer) => answer.text());
   })();
-  await page.locator(".field", { hasText: "per second" }).first().waitFor();
-  await shot(page, "now");
+  await page.getByRole("article", { name: "add" }).getByText("Requests per second").waitFor();
+  await shot(page, "overview");
   const began = Date.now();
   const since = () => `${((Date.now() - began) / 1000).toFixed(1)} s`;
   cluster.kill("weld");
@@ -371,7 +364,7 @@ test("a gateway that says nothing any more is told, with the time", async () => 
   await other.getByRole("heading", { name: /This gateway has not responded since/ }).waitFor();
   await go(other, "machines");
   await other.locator(".lost", { hasText: "has not responded" }).waitFor();
-  await go(other, "now");
+  await go(other, "overview");
   cluster.kill("paint");
   await cluster.start("paint");
   await other.getByRole("heading", { name: "Everything is healthy" }).waitFor();
@@ -383,14 +376,10 @@ test("a gateway that says nothing any more is told, with the time", async () => 
 for (const [colorScheme, locale] of [["light", "en"], ["dark", "de"], ["light", "zh-CN"]]) {
   test(`axe finds nothing in ${colorScheme}, ${locale}`, async () => {
     const other = await open(`${cluster.http("press")}/`, { colorScheme, locale, bypassCSP: true });
-    await other.addScriptTag({ path: AXE });
     for (const view of VIEWS) {
       await go(other, view);
       await other.locator("main :is(h1, h2):visible").first().waitFor();
-      // @ts-ignore The page has it from the file above.
-      const { violations } = await other.evaluate(() => window.axe.run());
-      const told = violations.map(({ id, nodes }) => `${id}: ${nodes.map((node) => `${node.html} ${node.failureSummary}`).join("\n")}`);
-      assert.deepEqual(told, [], `${view}: ${told.join("\n")}`);
+      await assertAccessible(other, view);
       await shot(other, `${locale}-${view.replace("/", "-")}`);
     }
     await other.context().close();
@@ -402,8 +391,7 @@ test("a phone shows all of it without sideways scrolling", async () => {
   for (const view of VIEWS) {
     await go(phone, view);
     await phone.locator("main :is(h1, h2):visible").first().waitFor();
-    const [needed, there] = await phone.evaluate(() => [document.documentElement.scrollWidth, window.innerWidth]);
-    assert.ok(needed <= there, `${view} is ${needed} wide`);
+    await assertFits(phone, view);
     await phone.screenshot({ path: join(OUT, "screenshots", `phone-${view.replace("/", "-")}.png`), fullPage: true });
   }
   await phone.context().close();
@@ -499,7 +487,7 @@ test("a gateway with a route shows its upstream, who answered, and when the upst
     await go(tab, "upstreams");
     await until("the upstream is down", async () => !(await add()) && upstreams.locator(".state.bad", { hasText: "down" }).isVisible());
     assert.throws(() => edge.run("upstreams", "--check"), { status: 1 });
-    await go(tab, "now");
+    await go(tab, "overview");
     await tab.getByRole("heading", { name: "An upstream needs attention" }).waitFor();
     await tab.context().close();
   } finally {
