@@ -92,7 +92,15 @@ impl Http {
     /// # Errors
     /// There was no whole answer.
     pub async fn get(&mut self, path: &str) -> io::Result<HttpAnswer> {
-        self.send(Method::GET, path, &[], Bytes::new()).await
+        self.get_with(path, &[]).await
+    }
+
+    /// Like [`Http::get`], with headers.
+    ///
+    /// # Errors
+    /// As [`Http::get`].
+    pub async fn get_with(&mut self, path: &str, headers: &[(&str, &str)]) -> io::Result<HttpAnswer> {
+        self.send(Method::GET, path, headers, Bytes::new()).await
     }
 
     /// Has something deleted.

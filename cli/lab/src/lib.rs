@@ -7,6 +7,7 @@
 //!   callers ──question, http──> gateway
 //!      └──begin, end──> ledger (every call ends; no answer is wrong; nothing stateful ran twice)
 //!   torture, ladder ── a load, faults, and a report
+//!   line ── parts, a camera and a PLC for a station
 //! ```
 //!
 //! Nothing here writes to a terminal: how far a run is goes to a [`Progress`], what it found is given back.
@@ -17,6 +18,7 @@ mod home;
 mod http;
 pub mod ladder;
 pub mod ledger;
+pub mod line;
 mod process;
 mod question;
 pub mod relay;
