@@ -1,11 +1,15 @@
 //! `lineside demo`, `lineside torture` and `lineside bench ladder` with the debug binary, short and gentle.
 
 use std::{
-    process::{Command, Output},
+    io::{BufRead as _, BufReader},
+    process::{Child, Command, Output, Stdio},
     sync::{Mutex, PoisonError},
+    time::Duration,
 };
 
-use serde_json::Value;
+use lineside_lab::{Http, LOOK_EVERY};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 
 /// Each starts a cluster of its own: together they would measure each other.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
@@ -22,11 +26,57 @@ fn report(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}\n{stdout}\n{stderr}"))
 }
 
+/// A demo that stays up. It is killed if its test fails, and its members end with it.
+struct Demo(Child);
+
+impl Drop for Demo {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// Logs in by a link, and waits for the record of a part.
+async fn record_of(link: &str, part: u64) -> Value {
+    let (address, code) = link.split_once("/#code=").expect("a link has a code");
+    let mut http = Http::new(address.parse().expect("a link has an address"));
+    let body = json!({"code": code}).to_string();
+    let login = http.post("/v1/login", &[], body.as_bytes()).await.expect("the gateway responds").json();
+    let headers = [("x-api-key", login["key"].as_str().expect("the code is valid"))];
+    loop {
+        let page = http.get_with(&format!("/v1/records?part={part}"), &headers).await;
+        if let Some(record) = page.expect("the gateway responds").json()["records"].get(0) {
+            return record.clone();
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
 #[test]
-fn the_demo_runs_its_pipeline_and_overflows_to_a_second_site() {
-    let output = lineside(&["demo", "--exit", "--seconds", "3", "--json"]);
-    let report = report(&output);
-    assert!(output.status.success(), "{report:#}\n{}", String::from_utf8_lossy(&output.stderr));
+fn the_demo_runs_its_station_and_pipeline_overflows_and_keeps_parts_coming() {
+    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_lineside"));
+    command.args(["demo", "--seconds", "3", "--json"]).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut demo = Demo(command.spawn().unwrap());
+    let mut progress = BufReader::new(demo.0.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let last = progress
+        .by_ref()
+        .inspect(|line| eprintln!("{line}"))
+        .find(|line| line.contains("log in") || line.contains("login"));
+    let link = last.as_ref().and_then(|line| line.split_once("http://")).expect("a login link").1;
+    let mut stdout = serde_json::Deserializer::from_reader(demo.0.stdout.take().unwrap()).into_iter();
+    let report: Value = stdout.next().unwrap().unwrap();
+
+    let parts = report["station"]["parts"].as_u64().unwrap();
+    assert_eq!(report["station"]["recorded"], parts, "{report:#}");
+    assert_ne!(report["station"]["nok"], 0, "{report:#}");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let later = runtime
+        .block_on(async { tokio::time::timeout(Duration::from_secs(60), record_of(link, parts + 1)).await });
+    assert_eq!(later.unwrap()["image"]["media_type"], "image/png");
+    kill_process(Pid::from_child(&demo.0), Signal::TERM).unwrap();
+    assert!(demo.0.wait().unwrap().success(), "{report:#}");
+
     let count = |source: &str| report["overflow"]["sources"][source].as_u64().expect(source);
     assert_eq!(report["overflow"]["requests"], count("edge") + count("hq/slow-add"), "{report:#}");
     let trays = report["pipeline"]["trays"].as_array().unwrap();

@@ -5,29 +5,35 @@
 //!    └─ load ──HTTP and QUIC──> gateway ──> nodes            schedule: when weld is killed and started again
 //!         └─> tally ──> report                             overflow: a second site answers what is too much
 //!                                                          pipeline: trays get their verdicts
+//!  camera, PLC <──> station on the gateway ──> records       station: each part has its verdict and its record
 //! ```
 
 mod formation;
 mod home;
 mod http;
 mod load;
+mod login;
 mod overflow;
 mod pipeline;
 mod report;
 mod samples;
 mod schedule;
+mod station;
 mod tally;
 mod text;
 
 use std::{
     net::{SocketAddr, TcpListener},
     path::PathBuf,
+    pin::pin,
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use lineside_client::Client;
 use lineside_lab::{LOOK_EVERY, LocalCluster, Stage, Stop, broken_off, serving};
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     exit::{Exit, Failure, OrFail as _, Outcome},
@@ -41,6 +47,7 @@ use overflow::Overflow;
 use pipeline::Inspections;
 use report::{Loss, Node, Places, Report};
 use schedule::Schedule;
+use station::{Line, Shift};
 
 pub(crate) use schedule::{SECONDS_MAX, SECONDS_MIN};
 
@@ -81,12 +88,14 @@ pub(crate) fn run(options: &Options) -> Outcome {
             site = Box::pin(overflow::start_site(cluster.home(), programs)) => site?,
             () = stop.asked() => return Err(broken_off("the demo").into()),
         };
+        let line = Line::install(cluster.home()).await;
+        let mut line = line.or_fail(Exit::Failure, "the simulated line cannot start", "")?;
         let outcome = tokio::select! {
-            outcome = Box::pin(show(cluster, options, progress)) => outcome,
+            outcome = Box::pin(show(cluster, &mut line, options, progress)) => outcome,
             () = stop.asked() => Err(broken_off("the demo").into()),
         };
         if outcome.is_ok() && !options.exit {
-            stay(cluster, stop, progress).await;
+            stay(cluster, &mut line, stop, progress).await;
         }
         outcome
     })
@@ -103,7 +112,12 @@ fn check_free(http: SocketAddr) -> Result<(), Failure> {
 }
 
 /// The demo from the first start to the report.
-async fn show(cluster: &mut LocalCluster, options: &Options, progress: &mut Progress) -> Outcome {
+async fn show(
+    cluster: &mut LocalCluster,
+    line: &mut Line,
+    options: &Options,
+    progress: &mut Progress,
+) -> Outcome {
     let start = Instant::now();
     let discovery = formation::start(cluster, options.http, progress).await?;
     let took = start.elapsed().as_secs_f64();
@@ -112,14 +126,25 @@ async fn show(cluster: &mut LocalCluster, options: &Options, progress: &mut Prog
     progress.stage(format_args!("HTTP on http://{http}, members on {gateway} (QUIC)"));
     let client = Client::connect(cluster.home().client(), [gateway]).await;
     let client = client.or_fail(Exit::Failure, "the client library cannot connect", "")?;
+    line.connect(http).await.or_fail(Exit::Failure, "the simulated PLC cannot connect", "")?;
     let load = Load::start(http, &client, cluster.home().names());
     let start = Instant::now();
-    progress.stage("sending images and vibration data over HTTP and QUIC");
-    let loss = lose_a_node(cluster, options, &load, progress).await?;
+    progress.stage("sending images and vibration data over HTTP and QUIC, while a PLC triggers a station");
+    let enough = CancellationToken::new();
+    let (loss, shift) = tokio::join!(
+        async {
+            let _ends_the_shift = enough.drop_guard_ref();
+            lose_a_node(cluster, options, &load, progress).await
+        },
+        line.run(&enough),
+    );
     let traffic = start.elapsed();
     let tally = load.finish().await;
     client.close().await;
-    let mut report = report(cluster, options, discovery, loss, traffic, tally).await?;
+    let mut report = report(cluster, options, discovery, loss?, traffic, tally).await?;
+    report.station = shift;
+    let key = login::key(cluster).await.or_fail(Exit::Failure, "the demo cannot log in", "")?;
+    report.station.check_records(http, &key).await;
     progress.stage("sending trays to a pipeline, which detects, crops and classifies in one request");
     report.pipeline = pipeline::run(http).await;
     progress.stage("sending more requests at once than the nodes accept: a second site takes the rest");
@@ -209,19 +234,27 @@ async fn report(
     let (gateway, http) = cluster.gateway_addresses(GATEWAY)?;
     let home = cluster.home();
     let program = cluster.program().to_owned();
-    let places =
-        Places { program, http, gateway, client: home.client(), logs: home.logs(), ends: options.exit };
+    let (client, admin, logs) = (home.client(), home.admin(), home.logs());
+    let places = Places { program, http, gateway, client, admin, logs, ends: options.exit };
     let nodes = NODES.into_iter().filter_map(node).collect();
-    let (overflow, pipeline) = (Overflow::default(), Inspections::default());
-    Ok(Report { tally, members, nodes, discovery, loss, traffic, overflow, pipeline, places })
+    let (overflow, pipeline, station) = (Overflow::default(), Inspections::default(), Shift::default());
+    Ok(Report { tally, members, nodes, discovery, loss, traffic, overflow, pipeline, station, places })
 }
 
-/// Lets the cluster run until a signal; says when a member has ended, as one that is killed by hand.
-async fn stay(cluster: &mut LocalCluster, stop: &mut Stop, progress: &mut Progress) {
+/// Lets the cluster and the line run until a signal; says when a member has ended, as one that is killed by hand.
+async fn stay(cluster: &mut LocalCluster, line: &mut Line, stop: &mut Stop, progress: &mut Progress) {
+    // Not in the report, since a script may keep that.
+    match login::link(cluster).await {
+        Ok(link) => progress.stage(format_args!("parts keep coming; to see them, log in once at {link}")),
+        Err(error) => progress.stage(format_args!("there is no login link: {error:#}")),
+    }
+    let mut running = pin!(line.keep_running().fuse());
     let mut known = Vec::new();
     loop {
         tokio::select! {
+            biased;
             () = stop.asked() => return,
+            error = &mut running => progress.stage(format_args!("the line stands still: {error:#}")),
             () = sleep(STEP_EVERY) => {}
         }
         for line in cluster.newly_ended(&mut known) {

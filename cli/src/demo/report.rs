@@ -16,6 +16,7 @@ use super::{
     formation::Discovery,
     overflow::Overflow,
     pipeline::Inspections,
+    station::Shift,
     tally::{Protocol, Tally, Way},
 };
 use crate::output::{Table, percent, time_us};
@@ -34,6 +35,7 @@ pub(super) struct Report {
     pub(super) traffic: Duration,
     pub(super) overflow: Overflow,
     pub(super) pipeline: Inspections,
+    pub(super) station: Shift,
     /// What to call.
     pub(super) places: Places,
 }
@@ -64,6 +66,8 @@ pub(super) struct Places {
     pub(super) gateway: SocketAddr,
     /// An identity for clients.
     pub(super) client: PathBuf,
+    /// An identity that may create login links.
+    pub(super) admin: PathBuf,
     pub(super) logs: PathBuf,
     /// Whether all of it ends now.
     pub(super) ends: bool,
@@ -95,6 +99,7 @@ struct Object<'a> {
     reasons: &'a [String],
     overflow: &'a Overflow,
     pipeline: &'a Inspections,
+    station: &'a Shift,
 }
 
 #[derive(Serialize)]
@@ -124,6 +129,7 @@ impl Report {
             && self.tally.answers() > 0
             && self.overflow.is_clean()
             && self.pipeline.failures.is_empty()
+            && self.station.is_clean()
     }
 
     pub(super) fn json(&self) -> serde_json::Value {
@@ -153,6 +159,7 @@ impl Report {
             reasons,
             overflow: &self.overflow,
             pipeline: &self.pipeline,
+            station: &self.station,
         };
         serde_json::to_value(object).expect("numbers, texts and maps of them")
     }
@@ -274,9 +281,10 @@ impl fmt::Display for Report {
         let ways = self.way_table();
         write!(
             f,
-            "\n{models}\n{nodes}\n{ways}\n{}\n{}{}\n{}",
+            "\n{models}\n{nodes}\n{ways}\n{}\n{}{}{}\n{}",
             self.pipeline,
             self.verdict(),
+            self.station,
             self.overflow,
             self.places
         )
@@ -297,6 +305,7 @@ impl fmt::Display for Places {
         let body = r#"{"inputs":[{"name":"a","datatype":"FP32","shape":[2],"data":[1,2]},{"name":"b","datatype":"FP32","shape":[2],"data":[3,4]}]}"#;
         writeln!(f, "{head}")?;
         writeln!(f, "  http://{http}/ in a browser shows machines, models and requests")?;
+        writeln!(f, "  {program} login --identity {} --connect {gateway}", quoted(&self.admin))?;
         writeln!(f, "  curl http://{http}/v2/models/add/infer -d '{body}'")?;
         writeln!(f, "  {program} members {access}")?;
         writeln!(f, "  {program} models {access}")?;
@@ -383,11 +392,13 @@ mod tests {
                 }],
                 failures: Vec::new(),
             },
+            station: Shift { parts: 9, ok: 8, nok: 1, recorded: 9, failures: Vec::new() },
             places: Places {
                 program: "/opt/line side/lineside".into(),
                 http: loopback(8080),
                 gateway: loopback(7444),
                 client: "/tmp/demo/camera".into(),
+                admin: "/tmp/demo/foreman".into(),
                 logs: "/tmp/demo/logs".into(),
                 ends,
             },
@@ -464,6 +475,13 @@ mod tests {
         let mut report = report(true);
         report.pipeline.failures.push("good.png is OK, not NOK".into());
         assert!(!report.is_clean() && report.to_string().contains("THE PIPELINE FAILED"));
+    }
+
+    #[test]
+    fn a_part_without_its_record_is_no_success() {
+        let mut report = report(true);
+        report.station.recorded -= 1;
+        assert!(!report.is_clean() && report.to_string().contains("THE STATION FAILED"));
     }
 
     #[test]

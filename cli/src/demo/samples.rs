@@ -4,7 +4,7 @@
 //! the bearing really was: how good the model is.
 
 use bytes::Bytes;
-use lineside_lab::{Model, trays};
+use lineside_lab::{Model, line::SURFACES, trays};
 use serde::Deserialize;
 
 /// The picture classifier.
@@ -40,7 +40,6 @@ pub(super) const MODELS: [Model; 6] = [
     SLOW_ADD,
 ];
 
-const PICTURES: &[u8] = include_bytes!("../../../models/samples/surface-defects/images.u8");
 const PICTURE_LABELS: &str = include_str!("../../../models/samples/surface-defects/labels.json");
 const ROWS: &str = include_str!("../../../models/samples/vibration-anomaly/rows.json");
 
@@ -128,7 +127,7 @@ fn pictures() -> Vec<Sample> {
         Answer::Class(index.expect("every label is a class"))
     };
     let pixels = labels.height * labels.width;
-    let pictures = PICTURES.chunks_exact(pixels).zip(&labels.images);
+    let pictures = SURFACES.chunks_exact(pixels).zip(&labels.images);
     let sample = |(grey, picture): (&[u8], &Picture)| Sample {
         model: SURFACE,
         input: "image",

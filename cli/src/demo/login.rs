@@ -1,0 +1,38 @@
+//! Logins at the demo's gateway. Nobody reads records without one.
+
+use anyhow::{Context as _, ensure};
+use lineside_certs::roles;
+use lineside_client::Client;
+use lineside_gateway::{LoginCode, LoginParams};
+use lineside_lab::{Http, LocalCluster};
+use serde_json::{Value, json};
+
+use super::home::GATEWAY;
+
+/// A link that logs a browser in, once.
+pub(super) async fn link(cluster: &LocalCluster) -> anyhow::Result<String> {
+    let (_, http) = cluster.gateway_addresses(GATEWAY)?;
+    Ok(format!("http://{http}/#code={}", code(cluster).await?))
+}
+
+/// Logs in as a browser does, and returns the API key.
+pub(super) async fn key(cluster: &LocalCluster) -> anyhow::Result<String> {
+    let (_, http) = cluster.gateway_addresses(GATEWAY)?;
+    let body = json!({"code": code(cluster).await?}).to_string();
+    let headers = [("content-type", "application/json")];
+    let response = Http::new(http).post("/v1/login", &headers, body.as_bytes()).await?;
+    ensure!(response.status == 200, "{}: {}", response.status, response.text());
+    let session: Value = serde_json::from_slice(&response.body)?;
+    Ok(session["key"].as_str().context("the response has no key")?.to_owned())
+}
+
+async fn code(cluster: &LocalCluster) -> anyhow::Result<String> {
+    let (gateway, _) = cluster.gateway_addresses(GATEWAY)?;
+    let admin = Client::connect(cluster.home().admin(), [gateway]).await?;
+    let members = admin.members().await?.members;
+    let row = members.iter().find(|row| row.address == gateway).context("the gateway is no member")?;
+    let params = LoginParams { name: "operator".to_owned() };
+    let login: Result<LoginCode, _> = admin.ask_member(row.node, roles::LOGIN_CREATE, &params).await;
+    admin.close().await;
+    Ok(login?.code)
+}
