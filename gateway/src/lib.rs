@@ -4,6 +4,7 @@
 //! socket ─► accept ─► conn_guard ─► router ─┬─► api ──────────┬─► core: inference ─► Cluster
 //!           TLS, h2   slow clients  charges ├─► grpc ─────────┤
 //! mesh ─────────────────────────────────────┼─► rpc ──────────┘
+//!                                           ├─► records ─► RecordBackend
 //!                                           └─► jobs ─► store ─► router again, later
 //! ```
 //!
@@ -20,7 +21,7 @@ mod server;
 mod web_ui;
 
 pub use lineside_gateway_core::{
-    auth::LOGIN_LIFETIME,
+    auth::{CODE_LIFETIME, LOGIN_LIFETIME, LoginCode, LoginParams, SESSION_LIFETIME},
     cluster::{
         Administration, Change, Cluster, InferenceBackend, Invitation, JobBackend, LogControl, Membership,
         MembershipReport, ModelRegistry, ModelUpload, Order, PushOptions, PushedModel, Sessions, Telemetry,
@@ -30,13 +31,16 @@ pub use lineside_gateway_core::{
     errors::status,
     health::Check,
     limit::EXCHANGE_INTERVAL,
+    management,
     metrics::RequestCounts,
+    observe,
     proxies::{InvalidNetwork, Network},
     shared::Shared,
     tls::{WebTls, WebTlsError},
-    upstream, upstream_report,
+    upstream, upstream_report, worker_pool,
 };
 pub use lineside_gateway_jobs::{Jobs, JobsConfig};
+pub use lineside_gateway_records as records;
 pub use lineside_gateway_rpc::{quic::GatewayRpc, services::Services, stations};
 pub use origin::is_origin_pattern;
 pub use server::{GatewayError, GatewayServer};

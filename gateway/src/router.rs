@@ -30,7 +30,8 @@ use lineside_gateway_core::{
 use lineside_gateway_grpc as grpc;
 use lineside_gateway_jobs as jobs;
 use lineside_gateway_jobs::run::JobRun;
-use lineside_gateway_rpc::{methods, services::Shard, socket, stations};
+use lineside_gateway_records as records;
+use lineside_gateway_rpc::{manage, methods, services::Shard, socket, stations};
 use lineside_wire::FaultCode;
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -367,6 +368,11 @@ async fn handle(
         }
         Endpoint::Stations => Box::pin(stations::answer_list(shard, &mut ctx)).await,
         Endpoint::StationTrigger => Box::pin(stations::answer_trigger(shard, &mut ctx)).await,
+        Endpoint::Login => Box::pin(manage::login::answer(&mut ctx)).await,
+        Endpoint::Records(action) => {
+            let service = shard.record_service(ctx.caller);
+            Box::pin(records::answer(&mut ctx, service, action)).await
+        }
         Endpoint::OpenApi => Ok(openapi::document()),
         Endpoint::Docs => Ok(openapi::page()),
         Endpoint::Page => web_ui::file(ctx.head),
@@ -391,6 +397,9 @@ fn free(shard: &Shard, operation: &Operation, head: &Parts, id: &HeaderValue) ->
             metrics::register_upstreams(&mut others, crate::upstream_report::UpstreamReport::of(shard));
             if let Some(stations) = shard.services.stations() {
                 stations.register_metrics(&mut others);
+            }
+            if let Some(records) = shard.services.records() {
+                records.register_metrics(&mut others);
             }
             let text = shard.shared.metrics.text((members, diagnostics), &models, tries, own, web, others);
             if metrics::wants_plain(&head.headers) {

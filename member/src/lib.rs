@@ -22,6 +22,7 @@
 //! | which RPC method is answered by whom | `rpc` |
 //! | what the gateway needs of this process: nodes, settings, readiness | `gateway` |
 //! | which stations run here, and how a gateway finds the others | `stations` |
+//! | which inspections are recorded here, and how a gateway reads the others' | `records` |
 //! | the certificate authority, trust lists, renewals, HTTPS | `authority` |
 //!
 //! # What a defect ends
@@ -53,6 +54,8 @@ mod error;
 mod gateway;
 mod lifecycle;
 mod models;
+mod quality;
+mod records;
 mod rpc;
 mod stations;
 

@@ -34,6 +34,8 @@ pub struct StationConfig {
     pub pass: String,
     /// The model's verdict for a bad part.
     pub fail: String,
+    /// Whether its member keeps a record of each part.
+    pub record: bool,
     /// The other keys that begin with `camera`.
     pub camera: CameraConfig,
     /// What starts an inspection.
@@ -60,6 +62,7 @@ impl Default for StationConfig {
             camera_delay: Duration::ZERO,
             pass: "OK".to_owned(),
             fail: "NOK".to_owned(),
+            record: false,
             camera: CameraConfig::default(),
             trigger: TriggerConfig::Call {},
         }

@@ -12,11 +12,13 @@ use tokio::{
 };
 
 use lineside_station_camera::{Camera, CameraError, Frame};
-use lineside_station_machine::{ErrorCode, Finished, Input, Machine, Output, State, StationSignals, Timing};
+use lineside_station_machine::{
+    ErrorCode, Finished, Input, Machine, Outcome, Output, State, StationSignals, Timing,
+};
 
 use crate::{
     BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, Observer, Prediction,
-    StationConfig, TriggerError, prediction, status::Progress,
+    StationConfig, TriggerConfig, TriggerError, prediction, status::Progress,
 };
 
 type Caller = oneshot::Sender<Result<Arc<Inspection>, TriggerError>>;
@@ -25,6 +27,8 @@ type Caller = oneshot::Sender<Result<Arc<Inspection>, TriggerError>>;
 pub(crate) enum Request {
     /// A Modbus task has news of the PLC, and waits until the signals show their effect.
     Plc { input: Input, applied: oneshot::Sender<()> },
+    /// The PLC has confirmed the write of the verdict with this [`StationSignals::deadline`].
+    Delivered(std::time::Instant),
     /// A caller waits for an inspection.
     Call { part: Option<String>, caller: Caller },
     /// The timer's interval has passed.
@@ -59,6 +63,8 @@ pub(crate) struct Driver {
     inspector: Arc<dyn Inspector>,
     observer: Arc<dyn Observer>,
     current: Current,
+    /// A verdict that the Modbus client has not written yet, by its deadline. The observer does not know of it.
+    undelivered: Option<(std::time::Instant, Arc<Inspection>)>,
     signals: watch::Sender<StationSignals>,
     progress: watch::Sender<Progress>,
 }
@@ -76,7 +82,8 @@ impl Driver {
         let progress =
             Progress { state: machine.state(), counts: signals.counts, last: None, last_missed: None };
         let (signals, progress) = (watch::Sender::new(signals), watch::Sender::new(progress));
-        Self { config, machine, camera, inspector, observer, current: Current::default(), signals, progress }
+        let current = Current::default();
+        Self { config, machine, camera, inspector, observer, current, undelivered: None, signals, progress }
     }
 
     pub(crate) fn signals(&self) -> watch::Receiver<StationSignals> {
@@ -110,6 +117,11 @@ impl Driver {
                     _ = caller.send(Err(TriggerError::Busy));
                 } else {
                     (self.current.part, self.current.caller) = (part, Some(caller));
+                }
+            }
+            Request::Delivered(deadline) => {
+                if let Some((_, inspection)) = self.undelivered.take_if(|(own, _)| *own == deadline) {
+                    self.observer.observe(&inspection);
                 }
             }
             Request::Tick => self.apply(Input::Trigger),
@@ -191,12 +203,36 @@ impl Driver {
                 progress.last = Some(inspection.summary());
             }
         });
+        self.report_withdrawal(&signals);
         for (inspection, caller) in finished {
             if let Some(caller) = caller {
                 _ = caller.send(Ok(Arc::clone(&inspection)));
             }
-            self.observer.observe(&inspection);
+            let is_written_later = matches!(self.config.trigger, TriggerConfig::ModbusClient(_));
+            match signals.deadline.filter(|_| is_written_later && inspection.error.is_none()) {
+                Some(deadline) => self.undelivered = Some((deadline, inspection)),
+                None => self.observer.observe(&inspection),
+            }
         }
+    }
+
+    /// Reports an undelivered verdict as an error once the `signals` no longer hold it.
+    fn report_withdrawal(&mut self, signals: &StationSignals) {
+        let Some((deadline, inspection)) = &self.undelivered else { return };
+        let (code, message) = match signals.result.filter(|_| signals.deadline == Some(*deadline)) {
+            Some(Outcome::Ok | Outcome::Nok) => return,
+            Some(Outcome::Error(code)) => (code, None),
+            None => (ErrorCode::Deadline, Some("the PLC went on before it had the verdict".to_owned())),
+        };
+        self.observer.observe(&Inspection {
+            result: Outcome::Error(code),
+            error: Some(Failure::new(code, message)),
+            score: None,
+            // It holds the verdict, too.
+            prediction: None,
+            ..Inspection::clone(inspection)
+        });
+        self.undelivered = None;
     }
 
     fn infer(&mut self, number: u64, deadline: Instant) {

@@ -19,7 +19,8 @@ pub trait Inspector: Send + Sync + 'static {
 
 /// Learns of every finished inspection, errors included.
 pub trait Observer: Send + Sync + 'static {
-    /// Called on the station's task after the result is published, so it must not block.
+    /// Called once for each trigger, on the station's task, so it must not block. A verdict that a Modbus client has to
+    /// write is reported when the PLC has confirmed it, or else as the error that replaced it.
     fn observe(&self, inspection: &Inspection);
 }
 

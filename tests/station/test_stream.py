@@ -13,6 +13,7 @@ from cameras import MEDIAMTX, PASSWORD, SECRET, USER, Relay, Stream
 from harness import Member, free_port, wait_until
 from line import PROGRAM, Line, Plc, PlcServer, modbus_client, modbus_server, station
 from parts import Part
+from records import Records, bits_shown
 
 TRIGGERS = int(os.environ.get("LINESIDE_STATION_TRIGGERS", 100))
 # Far above the age of a frame, also while other suites keep the cores busy: an older frame shows the part before.
@@ -94,8 +95,8 @@ def test_every_verdict_belongs_to_its_part_while_a_node_dies_and_the_camera_free
         locked = {"url": stream.relay.url("locked"), "user": USER, "password_file": "camera.key"}
         delay = f"{round(CAMERA_DELAY_S * 1000)}ms"
         stations = [
-            station("server", stream.relay.url("open"), modbus_server(port), camera_delay=delay),
-            station("client", locked, modbus_client(registers.port), camera_delay=delay),
+            station("server", stream.relay.url("open"), modbus_server(port), camera_delay=delay, record=True),
+            station("client", locked, modbus_client(registers.port), camera_delay=delay, record=True),
         ]
         line = stack.enter_context(Line(tmp_path, stations, role="gateway").secret("camera.key", PASSWORD))
         first = stack.enter_context(join(line, "first", models))
@@ -119,12 +120,24 @@ def test_every_verdict_belongs_to_its_part_while_a_node_dies_and_the_camera_free
         errors = [result for result in conveyor.results if result.error]
         print(len(conveyor.results), "triggers; errors:", errors)
         assert all(sum(verdicts) > len(verdicts) / 2 for verdicts in [before, between, after]), errors
+        records = Records.with_new_key(line)
         for name, results in [("server", conveyor.results[::2]), ("client", conveyor.results[1::2])]:
             words = [result.verdict[0] for result in results]
             counts = {"ok": words.count("OK"), "nok": words.count("NOK"), "errors": words.count("error")}
             assert line.station(name)["counts"] == {"triggers": len(parts), "missed": 0, **counts}
+            assert_each_has_its_record(results, records, name)
         running = line.wait_until(lambda: children(line))
     wait_until(lambda: all(map(has_ended, running)))
+
+
+def assert_each_has_its_record(results, records, name):
+    kept = records.wait_for(len(results), station=name, limit=1000)
+    for result, record in zip(results, reversed(kept), strict=True):
+        word, score = result.verdict
+        assert (record["part"], record["verdict"]) == (str(result.part), word.lower()), (result, record)
+        assert record["error"] if result.error else round(record["score"] * 1000) == score, (result, record)
+        if word == "NOK":
+            assert bits_shown(records.image(record)) == Part(result.part, is_bad=True).bits, record
 
 
 def children(member):

@@ -18,7 +18,7 @@ const UPDATE: &str = "UPDATE_REFERENCES";
 const END: &str = "<!-- end -->";
 
 /// The sections of the metrics page, with the prefixes of their metrics. The first match counts.
-const METRIC_GROUPS: [(&str, &str); 8] = [
+const METRIC_GROUPS: &[(&str, &str)] = &[
     ("requests", "http_ websocket rate_limited busy callers_ tls_ trace_"),
     ("failover", "infer_attempts failovers tries stalls hedges_ opinions_ ejections panic_"),
     ("inference", "infer_ model verdicts"),
@@ -26,6 +26,8 @@ const METRIC_GROUPS: [(&str, &str); 8] = [
     ("certificates", "certificate_ web_certificate_ trust_"),
     ("jobs", "jobs_ broker_"),
     ("stations", "station_"),
+    ("quality", "part quality_"),
+    ("records", "records_"),
     ("upstreams", "upstream_ route_"),
 ];
 
@@ -206,7 +208,7 @@ fn all_metrics() -> String {
         "member.name = 'press'\ngateway.tls = 'cluster'\njobs.nats = ['nats://{nats_address}']\n\
          [[brokers]]\nname = 'in'\nkind = 'folder'\nurl = '$HOME/in'\nmodel = 'add'\n\
          [[upstreams]]\nname = 'hq'\nurls = 'http://{nats_address}'\nprotocol = 'oip'\nrequests_per_day = 9\n\
-         [[stations]]\nname = 'eye'\nmember = 'press'\nmodel = 'add'\ncamera = 'http://{nats_address}'\n\
+         [[stations]]\nname = 'eye'\nmember = 'press'\nmodel = 'add'\nrecord = true\ncamera = 'http://{nats_address}'\n\
          [[routes]]\nmodel = 'add'\n[[routes.targets]]\nupstream = 'hq'\nwhen = ['full']"
     );
     shell.run(&format!("mkdir ~/in; echo \"{settings}\" > ~/all.toml"), None);

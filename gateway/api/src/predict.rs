@@ -21,9 +21,10 @@ use lineside_gateway_core::{
     errors::{Rejection, excerpt, invalid},
     inference::{Inference, InferenceError, TaskBody, TaskRoute},
     models::PredictKind,
+    observe,
     request_context::RequestContext,
     response::HttpResponse,
-    route::Target,
+    route::{Target, form_decoded},
 };
 use lineside_wire::{Parameter, Parameters};
 
@@ -46,7 +47,7 @@ pub async fn answer(ctx: &mut RequestContext<'_>, target: &Target<'_>) -> Result
         pairs(query).any(|(name, value)| name == "local_only" && !matches!(value, "0" | "false"));
     for (name, value) in pairs(query) {
         // Others are not for the model: `explain`, `verdict`.
-        if let Some(value) = parameter(name, value) {
+        if let Some(value) = parameter(name, &form_decoded(value)) {
             add(&mut parameters, name, value?)?;
         }
     }
@@ -79,11 +80,12 @@ pub async fn answer(ctx: &mut RequestContext<'_>, target: &Target<'_>) -> Result
 /// # Errors
 /// The model takes no images, or the call fails.
 pub async fn of_image(
-    inference: Inference<'_>,
+    mut inference: Inference<'_>,
     id: &str,
     name: &str,
     image: Bytes,
 ) -> Result<TaskBody, InferenceError> {
+    inference.envelope.is_station = true;
     let model = inference.task_model(name, None, TaskRoute::Predict)?;
     if model.kind.is_some_and(|kind| kind != PredictKind::Image) {
         return Err(invalid(format!("the model {name} takes no images")).into());
@@ -120,7 +122,7 @@ fn input_part(
         let value = std::str::from_utf8(&part.bytes).unwrap_or_default();
         let parameter = parameter(&part.name, value).ok_or_else(|| {
             Rejection::bad_request(format!(
-                "the form has a part {:?}: beside the file there may be top_k, threshold and heatmap",
+                "the form has a part {:?}: beside the file there may be top_k, threshold, heatmap and part",
                 excerpt(&part.name)
             ))
         })?;
@@ -134,7 +136,7 @@ pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
     query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")))
 }
 
-/// A parameter for the model; `None` where the name is not that of one.
+/// A parameter for the model or its record; `None` where the name is not that of one.
 fn parameter(name: &str, value: &str) -> Option<Result<Parameter, Rejection>> {
     let value = value.trim();
     match name {
@@ -154,12 +156,14 @@ fn parameter(name: &str, value: &str) -> Option<Result<Parameter, Rejection>> {
             "0" | "false" => Ok(Parameter::Bool(false)),
             _ => Err(Rejection::bad_request("heatmap must be true or false")),
         }),
+        "part" => Some(observe::part_number(value).map(Parameter::Text).map_err(Rejection::from)),
         _ => None,
     }
 }
 
 fn add(parameters: &mut Parameters, name: &str, value: Parameter) -> Result<(), Rejection> {
-    match parameters.insert(name.to_owned(), value) {
+    let key = if name == "part" { observe::PART_PARAMETER } else { name };
+    match parameters.insert(key.to_owned(), value) {
         None => Ok(()),
         Some(_) => Err(Rejection::bad_request(format!("{name} is given twice"))),
     }

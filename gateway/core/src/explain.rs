@@ -31,19 +31,22 @@ pub struct Flight {
     /// Who answered, if the model has a route.
     #[serde(flatten)]
     pub source: Option<Arc<Source>>,
+    /// `ok`, `nok` or `unsure`: the worst verdict of a prediction.
+    #[serde(skip)]
+    pub verdict: Option<&'static str>,
 }
 
 impl From<&RunReport> for Flight {
     fn from(report: &RunReport) -> Self {
         let RunReport { node, attempts, queue_us, run_us, batch, .. } = *report;
-        Self { node: Some(node), attempts, queue_us, run_us, batch, source: None }
+        Self { node: Some(node), attempts, queue_us, run_us, batch, source: None, verdict: None }
     }
 }
 
 impl Flight {
     /// One that brought no answer.
     pub const fn failed(node: Option<NodeId>, attempts: u8) -> Self {
-        Self { node, attempts, queue_us: 0, run_us: 0, batch: 0, source: None }
+        Self { node, attempts, queue_us: 0, run_us: 0, batch: 0, source: None, verdict: None }
     }
 
     pub(crate) fn with_source(self, source: Option<Arc<Source>>) -> Self {

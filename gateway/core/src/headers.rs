@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::errors::Rejection;
+use crate::{
+    errors::Rejection,
+    observe::{PART_BYTES_MAX, part_number},
+};
 
 /// Names one request, in the answer, the log and an error's body.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -19,6 +22,9 @@ const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
 /// The key whose requests go to one node while that has room.
 pub const AFFINITY: HeaderName = HeaderName::from_static("x-lineside-affinity");
+
+/// The part number for a request's inspection record.
+pub const PART: HeaderName = HeaderName::from_static("x-lineside-part");
 
 /// Longest key of an affinity, in bytes: the name of a part, a machine or a session. It goes with every try to the node.
 pub const AFFINITY_BYTES_MAX: usize = 128;
@@ -134,6 +140,18 @@ pub fn affinity(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
             "X-Lineside-Affinity must be a string of at most {AFFINITY_BYTES_MAX} visible ASCII characters"
         ))),
     }
+}
+
+/// The part number that the client names.
+///
+/// # Errors
+/// The header is there but empty, too long, or no text.
+pub fn part(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
+    let Some(value) = headers.first(&PART) else { return Ok(None) };
+    // Not UTF-8: a job keeps only ASCII headers.
+    part_number(value.to_str().unwrap_or_default()).map(Some).map_err(|_| {
+        Rejection::bad_request(format!("X-Lineside-Part must have 1 to {PART_BYTES_MAX} ASCII characters"))
+    })
 }
 
 /// The client's trace, when it is one.

@@ -12,6 +12,7 @@ mod conversation;
 mod document;
 mod fields;
 mod generation;
+mod observed;
 mod options;
 mod outdated;
 mod reasoning;
@@ -37,6 +38,7 @@ use crate::{
     gateway::Gateway,
     limit::{Allowances, RateLimited},
     metrics::Outcome,
+    observe,
     request_context::RequestState,
     routing::escalation::Escalation,
     shared::{GRACE, Permit, Shared, has_run, shorter, spread},
@@ -77,6 +79,10 @@ pub struct Envelope {
     pub is_local_only: bool,
     /// Set when a job runs that asks a target about an unsure prediction.
     pub escalation: Option<Box<Escalation>>,
+    /// The part number that the client names outside the body.
+    pub part: Option<String>,
+    /// Whether a station asks.
+    pub is_station: bool,
 }
 
 impl Envelope {
@@ -94,6 +100,8 @@ impl Envelope {
             has_permit: false,
             is_local_only: false,
             escalation: None,
+            part: None,
+            is_station: false,
         }
     }
 
@@ -279,13 +287,14 @@ impl<'a> Inference<'a> {
         InferCall { params, payload, deadline: self.envelope.deadline(self.shared(), timeout), context }
     }
 
-    /// Calls the cluster and the model's route, and counts the outcome. The caller holds a permit.
+    /// Calls the cluster and the model's route, and counts and reports the outcome. The caller holds a permit.
     async fn call(&self, call: &mut InferCall) -> Result<Inferred, InferenceError> {
         let shared = self.shared();
+        let part = observe::take_part(&mut call.params.parameters)?;
         let begun = Instant::now();
         let _pending = shared.metrics.pending(&call.params.model);
         let route = shared.routing.route(call.params.model.as_str());
-        let outcome = match (&route, &self.envelope.escalation) {
+        let mut outcome = match (&route, &self.envelope.escalation) {
             (None, None) => infer_on_cluster(self.gateway, call).await,
             (None, Some(escalation)) => return Err(escalation.without_route().into()),
             // Boxed, so that it does not enlarge the future of every request.
@@ -299,6 +308,14 @@ impl<'a> Inference<'a> {
                 shared.metrics.inferred(Some(model), Outcome::Answered(&reply.report, begun.elapsed()));
             }
             Err(error) => error.count(shared, model, route.is_some()),
+        }
+        // An escalation's job asks about a part that has been reported.
+        if observed::may_predict(&call.params) && self.envelope.escalation.is_none() {
+            match &mut outcome {
+                Ok(inferred) => Box::pin(self.observe(call, part, inferred)).await,
+                Err(error) if error.is_known || route.is_some() => self.observe_error(call, part, error),
+                Err(_) => {}
+            }
         }
         outcome
     }

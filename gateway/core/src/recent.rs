@@ -47,6 +47,9 @@ pub struct Record {
     /// Who answered, if the model has a route.
     #[serde(flatten)]
     pub source: Option<Arc<Source>>,
+    /// `ok`, `nok` or `unsure`: the worst verdict of a prediction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<&'static str>,
     pub attempts: u8,
     pub queue_us: u64,
     pub run_us: u64,
@@ -78,6 +81,7 @@ impl Record {
             model,
             node: flight.and_then(|flight| flight.node),
             source: flight.and_then(|flight| flight.source.clone()),
+            verdict: flight.and_then(|flight| flight.verdict),
             attempts: flight.map_or(0, |flight| flight.attempts),
             queue_us: flight.map_or(0, |flight| flight.queue_us),
             run_us: flight.map_or(0, |flight| flight.run_us),

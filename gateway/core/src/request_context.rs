@@ -88,7 +88,7 @@ impl<'a> RequestContext<'a> {
     /// Returns the inference service for this request.
     ///
     /// # Errors
-    /// The affinity header is invalid.
+    /// The affinity or the part number in the headers is invalid.
     pub fn inference(&mut self) -> Result<Inference<'_>, Rejection> {
         let envelope = self.envelope()?;
         Ok(Inference::new(self.gateway, self.caller, envelope).over_http(self.state))
@@ -98,7 +98,7 @@ impl<'a> RequestContext<'a> {
     /// hold.
     ///
     /// # Errors
-    /// The affinity header is invalid.
+    /// As [`Self::inference`].
     pub fn into_inference(self) -> Result<Inference<'a>, Rejection> {
         let envelope = self.envelope()?;
         self.head.headers.clear();
@@ -113,6 +113,7 @@ impl<'a> RequestContext<'a> {
             context: CallContext { traceparent, affinity, ..CallContext::default() },
             job_timeout: self.job_timeout,
             is_model_paid: self.is_model_paid,
+            part: headers::part(&self.head.headers)?,
             escalation: self.job_timeout.and_then(|_| Escalation::of(&self.head.headers)).map(Box::new),
             ..Envelope::new(self.state.arrived, self.timeout)
         })

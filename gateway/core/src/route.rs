@@ -9,6 +9,7 @@ mod memory;
 mod models;
 mod ollama;
 mod operation;
+mod records;
 mod server;
 mod stations;
 
@@ -22,6 +23,7 @@ pub use jobs::JobAction;
 pub use ollama::OllamaAction;
 use operation::{BINARY, EVENTS, FORM, JSON, TEXT};
 pub use operation::{Content, Operation, Verb};
+pub use records::RecordAction;
 
 /// What answers a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +44,8 @@ pub enum Endpoint {
     Jobs(JobAction),
     Stations,
     StationTrigger,
+    Login,
+    Records(RecordAction),
     Rpc,
     RpcSocket,
     Models,
@@ -91,7 +95,11 @@ pub enum MemoryAction {
 pub fn operations() -> impl Iterator<Item = &'static Operation> {
     let of_work =
         infer::OPERATIONS.iter().chain(ollama::OPERATIONS).chain(jobs::OPERATIONS).chain(models::OPERATIONS);
-    of_work.chain(stations::OPERATIONS).chain(memory::OPERATIONS).chain(server::OPERATIONS)
+    of_work
+        .chain(stations::OPERATIONS)
+        .chain(records::OPERATIONS)
+        .chain(memory::OPERATIONS)
+        .chain(server::OPERATIONS)
 }
 
 /// The label of requests that no route takes.
@@ -228,6 +236,16 @@ pub fn station_of(path: &str) -> Option<Cow<'_, str>> {
     path.strip_prefix("/v1/stations/")?.split('/').next().map(decoded)
 }
 
+/// The id of the record that a path names.
+pub fn record_of(path: &str) -> Option<Cow<'_, str>> {
+    path.strip_prefix("/v1/records/")?.split('/').next().map(decoded)
+}
+
+/// A name or value of a query, in which `+` is a space.
+pub fn form_decoded(text: &str) -> Cow<'_, str> {
+    if text.contains('+') { decoded(&text.replace('+', " ")).into_owned().into() } else { decoded(text) }
+}
+
 /// The model of a path that the first protocol of KServe and TensorFlow Serving has for its inferences.
 fn of_first_protocol(path: &str) -> Option<&str> {
     let model = path.strip_prefix("/v1/models/")?.strip_suffix(":predict")?;
@@ -305,6 +323,7 @@ mod tests {
                     .replace("{id}", "4711")
                     .replace("{region}", "input")
                     .replace("{station}", "press")
+                    .replace("{record}", "17")
                     .replace("{file}", "main.js");
                 assert!(!path.contains('{'), "{template} has a parameter that nobody reads");
                 let methods = [Method::GET, Method::POST, Method::PUT, Method::DELETE];

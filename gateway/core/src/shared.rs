@@ -17,7 +17,7 @@ use lineside_wire::{ApiKey, Executed, Fault, FaultCode, ModelName};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
-    auth::{Caller, Cost, KeyRing, Who},
+    auth::{Caller, Cost, KeyRing, Logins, Who},
     body::MemoryBudget,
     cluster::Cluster,
     config::GatewayConfig,
@@ -27,6 +27,7 @@ use crate::{
         Allowances, Client, ClientKey, Exchange, Limiter, Limits, Overload, RateLimited, Shares, machine_at,
     },
     metrics::{Metrics, RequestCounts},
+    observe::Observers,
     recent::Recent,
     routing::Routing,
     shared_memory::Regions,
@@ -58,8 +59,8 @@ pub struct Shared {
     /// One reload after the other: each carries over the counts of the one before.
     reloading: Mutex<()>,
     pub keys: ArcSwap<KeyRing>,
-    /// A key for whoever started this process.
-    pub(crate) login: OnceLock<Arc<ApiKey>>,
+    /// Keys of this process alone, for the web UI.
+    pub(crate) login: Logins,
     /// Tries with keys that are not valid.
     pub(crate) failed_keys: Limiter,
     /// This process's own secret, under which names of outsiders are counted.
@@ -69,6 +70,8 @@ pub struct Shared {
     pub metrics: Metrics,
     /// The last requests, which the web UI shows.
     pub recent: Recent,
+    /// Whoever keeps or watches predictions.
+    pub observers: Observers,
     pub tracer: Tracer,
     pub routing: Routing,
     pub bodies: Arc<MemoryBudget>,
@@ -105,13 +108,14 @@ impl Shared {
             tls,
             reloading: Mutex::default(),
             keys: ArcSwap::default(),
-            login: OnceLock::new(),
+            login: Logins::default(),
             failed_keys: Limiter::of_failed_keys(),
             names: RandomState::new(),
             clock,
             metrics: Metrics::default(),
 
             recent: Recent::default(),
+            observers: Observers::default(),
             tracer: Tracer::default(),
             routing: Routing::new(&config.routing),
             bodies: MemoryBudget::new(config.bodies_bytes_max),

@@ -85,8 +85,12 @@ fn work_off(receiver: &Mutex<Receiver<Work>>) {
 mod tests {
     use super::*;
 
+    /// Held by the test that fills the queue: work then stays on its own thread.
+    static QUEUE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
     #[tokio::test]
     async fn what_is_large_is_done_on_another_thread_and_what_is_small_here() {
+        let _not_full = QUEUE.lock().await;
         let thread_of = |bytes| run(bytes, || thread::current().name().map(str::to_owned));
         assert_eq!(thread_of(ASIDE_BYTES_MIN - 1).await, thread::current().name().map(str::to_owned));
         let aside = thread_of(ASIDE_BYTES_MIN).await.expect("a name");
@@ -95,6 +99,7 @@ mod tests {
 
     #[tokio::test]
     async fn more_than_may_wait_is_done_all_the_same() {
+        let _full = QUEUE.lock().await;
         let work = (0..4 * WAITING_MAX).map(|number| run(ASIDE_BYTES_MIN, move || number));
         let done = futures_util::future::join_all(work).await;
         assert_eq!(done, (0..4 * WAITING_MAX).collect::<Vec<_>>());

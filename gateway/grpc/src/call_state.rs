@@ -44,6 +44,7 @@ pub(super) struct CallState {
     pub(super) timeout: Option<Duration>,
     traceparent: Option<String>,
     affinity: Option<String>,
+    part: Option<String>,
     /// What it may take of shared memory.
     pub(super) memory: Access,
     /// How its messages are packed.
@@ -101,6 +102,7 @@ impl CallState {
             id: headers::request_id(headers).to_str().unwrap_or_default().to_owned(),
             timeout,
             traceparent: headers::traceparent(headers),
+            part: headers::part(headers).map_err(|rejection| status::of_rejection(&rejection))?,
             affinity: headers::affinity(headers).map_err(|rejection| status::of_rejection(&rejection))?,
             memory: shared.shared_memory(origin.address, headers),
             packed: packed(headers),
@@ -172,6 +174,7 @@ impl CallState {
             stream_deadline: latest,
             context: CallContext { traceparent, affinity: self.affinity.clone(), ..CallContext::default() },
             unpaid_calls: calls,
+            part: self.part.clone(),
             unpaid_bytes: message.bytes,
             ..Envelope::new(*arrived, self.timeout)
         };

@@ -160,11 +160,12 @@ pub(super) fn duration(what: &str, text: &str) -> Result<Duration, Rejection> {
 }
 
 /// Headers that the answer of a request depends on. None of them says who asks.
-const KEPT: [HeaderName; 6] = [
+const KEPT: [HeaderName; 7] = [
     header::CONTENT_TYPE,
     header::ACCEPT,
     lineside_gateway_core::headers::JSON_LENGTH,
     lineside_gateway_core::headers::AFFINITY,
+    lineside_gateway_core::headers::PART,
     HeaderName::from_static("traceparent"),
     HeaderName::from_static("tracestate"),
 ];

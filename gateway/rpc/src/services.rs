@@ -1,4 +1,4 @@
-//! The services that lie above the core: jobs, stations, and the feed of the web UI.
+//! The services that lie above the core: jobs, stations, records, and the feed of the web UI.
 
 use std::{
     ops::Deref,
@@ -7,6 +7,7 @@ use std::{
 
 use lineside_gateway_core::{auth::Caller, cluster::Cluster, gateway::Gateway, shared::Shared};
 use lineside_gateway_jobs::{JobService, Jobs};
+use lineside_gateway_records::{RecordBackend, RecordService};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{feed::Feed, stations::StationBackend};
@@ -18,6 +19,7 @@ pub struct Services {
     jobs: OnceLock<Arc<Jobs>>,
     /// Weak, because stations call this gateway.
     stations: OnceLock<Weak<dyn StationBackend>>,
+    records: OnceLock<Weak<dyn RecordBackend>>,
     pub feed: Feed,
 }
 
@@ -25,7 +27,13 @@ impl Services {
     /// Creates the services of a gateway that accepts no jobs yet.
     #[must_use]
     pub fn new(shared: Arc<Shared>) -> Arc<Self> {
-        Arc::new(Self { shared, jobs: OnceLock::new(), stations: OnceLock::new(), feed: Feed::default() })
+        Arc::new(Self {
+            shared,
+            jobs: OnceLock::new(),
+            stations: OnceLock::new(),
+            records: OnceLock::new(),
+            feed: Feed::default(),
+        })
     }
 
     /// Has the gateway accept jobs. Call it before the server starts; a second call changes nothing.
@@ -49,6 +57,17 @@ impl Services {
     pub fn stations(&self) -> Option<Arc<dyn StationBackend>> {
         self.stations.get()?.upgrade()
     }
+
+    /// Has the gateway serve records, for as long as somebody else holds them. A second call changes nothing.
+    pub fn set_records(&self, records: &Arc<impl RecordBackend + 'static>) {
+        let records: Weak<_> = Arc::downgrade(records);
+        let _the_first_stays = self.records.set(records);
+    }
+
+    /// Returns the records of the cluster, if this gateway serves any.
+    pub fn records(&self) -> Option<Arc<dyn RecordBackend>> {
+        self.records.get()?.upgrade()
+    }
 }
 
 /// One thread's gateway with the services above it.
@@ -63,6 +82,11 @@ impl Shard {
         let shared = Arc::clone(&services.shared);
         let gateway = Arc::new(Gateway { cluster, shared, leaving, sockets: TaskTracker::new() });
         Arc::new(Self { gateway, services })
+    }
+
+    /// Returns the records as one caller may see them.
+    pub fn record_service(&self, caller: &Caller) -> RecordService {
+        RecordService::new(&self.shared, self.services.records(), caller)
     }
 
     /// Returns the job service for one caller.

@@ -13,13 +13,14 @@ const ABOUT: &str = "Lineside serves ONNX models on the machines beside a produc
                      `grpc.health.v1` and reflection.";
 
 /// The groups of operations, with their words.
-pub(super) const TAGS: [(&str, &str); 9] = [
+pub(super) const TAGS: [(&str, &str); 10] = [
     (
         "Inference",
         "Run a model: the Open Inference Protocol v2 with Triton's extensions; images, texts and tables; reranking.",
     ),
     ("Jobs", "Asynchronous requests, in the format of Replicate's predictions."),
     ("Stations", "From a trigger to a verdict: a camera, a model and a deadline."),
+    ("Records", "What became of each part, with its image. Anonymous callers have no access."),
     ("Models", "Model lists, metadata and statistics."),
     ("Repository", "Load and unload models on every node that has them."),
     ("Ollama", "The part of Ollama's API that language models and embeddings need."),
@@ -51,7 +52,7 @@ pub(super) fn document() -> Value {
         "paths": paths,
         "components": {
             "schemas": schemas(),
-            "parameters": parameters(),
+            "parameters": all_parameters(),
             "headers": headers(),
             "responses": responses(),
             "securitySchemes": {
@@ -167,13 +168,29 @@ fn component_of(parameter: &str) -> &'static str {
         "id" => "JobId",
         "region" => "Region",
         "station" => "Station",
+        "record" => "RecordId",
         "file" => "PageFile",
         _ => unreachable!("the table's paths have no other parameter, as a test makes sure"),
     }
 }
 
+pub(super) fn parameter(place: &str, name: &str, schema: Value, about: &str) -> Value {
+    let mut parameter = json!({"name": name, "in": place, "required": place == "path", "description": about});
+    parameter["schema"] = schema;
+    parameter
+}
+
+fn all_parameters() -> Map<String, Value> {
+    let topics = [parameters(), super::records::parameters()];
+    topics
+        .iter()
+        .filter_map(Value::as_object)
+        .flatten()
+        .map(|(name, one)| (name.clone(), one.clone()))
+        .collect()
+}
+
 fn parameters() -> Value {
-    let parameter = |place: &str, name: &str, schema: Value, about: &str| json!({"name": name, "in": place, "required": place == "path", "schema": schema, "description": about});
     let text = || json!({"type": "string"});
     json!({
         "Model": parameter("path", "model", text(), "The model's name."),

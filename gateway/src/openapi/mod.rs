@@ -5,6 +5,7 @@
 
 mod document;
 mod page;
+mod records;
 mod schemas;
 #[cfg(test)]
 mod tests;

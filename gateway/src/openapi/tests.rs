@@ -54,9 +54,18 @@ fn operations_have_names_of_their_own_and_groups_that_there_are() {
             assert_eq!(
                 in_braces(path).count(),
                 operation["parameters"].as_array().map_or(0, |all| {
-                    let of_path =
-                        ["Model", "Version", "Repository", "Owner", "JobId", "Region", "Station", "PageFile"]
-                            .map(|name| format!("#/components/parameters/{name}"));
+                    let of_path = [
+                        "Model",
+                        "Version",
+                        "Repository",
+                        "Owner",
+                        "JobId",
+                        "Region",
+                        "Station",
+                        "RecordId",
+                        "PageFile",
+                    ]
+                    .map(|name| format!("#/components/parameters/{name}"));
                     all.iter().filter(|one| of_path.iter().any(|name| one["$ref"] == **name)).count()
                 }),
                 "{path}"

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, ops::RangeInclusive, time::Duration};
 
 use lineside_certs::WebName;
 use lineside_gateway::{Network, is_origin_pattern};
+use lineside_records::{BYTES_MIN, DAYS_MAX};
 use tracing_subscriber::EnvFilter;
 
 use super::{
@@ -92,6 +93,9 @@ const SERVERS_MAX: usize = 9;
 
 /// Times without a sign of life. Below, a restart would count as a loss; above, nobody waits for the result any more.
 const TAKEOVERS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(86_400);
+
+/// Longest silence of a station that can be tolerated: more is a mistake in the unit.
+const SILENCE_MAX: Duration = Duration::from_secs(86_400);
 
 /// What is shown of a secret. No setting takes it.
 const HIDDEN: &str = "(hidden)";
@@ -421,6 +425,22 @@ same on all gateways. `tls://` encrypts, and `tls://line-4@nats-1.lan` names a u
     "Reject jobs with 503 while they cannot be replicated."
     jobs.takeover_after: "a time from 10s to 24h, for example \"1m\"", if |time| TAKEOVERS.contains(time);
     "Silence before other gateways take over a gateway's jobs."
+    records.models: live "a list of at most 64 names of models, for example [\"surface\", \"weld-*\"]",
+        if |models: &Vec<String>| is_model_patterns(models);
+    "Models and pipelines whose predictions are recorded. `*` stands for any text. See
+docs/guides/records.md."
+    records.bytes_max: live "a size from 16MiB, for example \"10GiB\"" as InBytes, if |bytes| *bytes >= BYTES_MIN;
+    "Total size of records and their images on this machine. The oldest are deleted first."
+    records.days_max: live "a whole number from 1 to 3650", if |days| (1..=DAYS_MAX).contains(days);
+    "Days after which a record is deleted."
+    records.ok_image_share: live "a number from 0 to 1, for example 0.01", if |share| (0.0..=1.0).contains(share);
+    "Share of good parts whose image is kept."
+    quality.silent_after: live "a time up to 24h, for example \"5m\"", if |time| *time <= SILENCE_MAX;
+    "Shortest time without a part after which a busy station is reported. \"0s\" reports none. See
+docs/operations/quality.md."
+    quality.accepted_nok: live "a list of at most 64 models or stations with a share from 1% to 100%, for example [\"weld=15%\"]",
+        if |shares: &Vec<_>| shares.len() <= MODELS_MAX;
+    "NOK shares that cause no warning. 100% turns the warnings about that share off."
     certs.member_lifetime: "a time from 10s to 8760h, for example \"336h\"", if |time| LIFETIMES.contains(time);
     "Lifetime of node and gateway certificates. The CA host can be off for about half of it. A stolen
 certificate stays valid for all of it."
@@ -462,6 +482,10 @@ fn is_origins(origins: &[String]) -> bool {
 
 fn is_models(models: &[String]) -> bool {
     models.len() <= MODELS_MAX && models.iter().all(|name| name.parse::<lineside_wire::ModelName>().is_ok())
+}
+
+fn is_model_patterns(patterns: &[String]) -> bool {
+    is_models(&patterns.iter().map(|pattern| pattern.replace('*', "x")).collect::<Vec<_>>())
 }
 
 /// Whether a text is what `log.level` takes.
@@ -534,6 +558,12 @@ mod tests {
             ("gateway.bytes_per_second", "5B"),
             ("gateway.bytes_per_second", "3GiB"),
             ("gateway.model_rate_per_second", "-1"),
+            ("records.models", "a model"),
+            ("records.bytes_max", "1MiB"),
+            ("records.days_max", "0"),
+            ("records.ok_image_share", "5"),
+            ("quality.silent_after", "25h"),
+            ("quality.accepted_nok", "weld=0.15"),
             ("certs.member_lifetime", "9s"),
             ("certs.member_lifetime", "8761h"),
             ("certs.client_lifetime", "0s"),

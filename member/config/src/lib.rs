@@ -71,6 +71,10 @@ pub struct Config {
     pub brokers: Vec<BrokerConfig>,
     /// `[[stations]]`: those of this member, and perhaps of others.
     pub stations: Vec<StationConfig>,
+    /// `[records]`: which inspections it keeps.
+    pub records: lineside_records::Settings,
+    /// `[quality]`: when it warns about parts.
+    pub quality: lineside_records_quality::Settings,
     /// `[certs]`: how it issues certificates, where the authority's key is.
     pub certs: Certs,
     /// `[log]`: what it says of itself.

@@ -601,6 +601,7 @@ pub(super) fn raw(value: &toml::Value) -> Raw {
     match value {
         toml::Value::String(text) => Raw::Text(text.clone()),
         toml::Value::Integer(number) => Raw::Integer(*number),
+        toml::Value::Float(number) => Raw::Float(*number),
         toml::Value::Boolean(flag) => Raw::Bool(*flag),
         toml::Value::Array(entries) => Raw::List(
             entries.iter().map(|entry| entry.as_str().expect("lists are of text").to_owned()).collect(),

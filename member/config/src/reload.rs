@@ -25,7 +25,7 @@ impl ChangedKeys {
         for keys in [&mut self.live, &mut self.later] {
             keys.retain(|key| {
                 let section = key.split('.').next().unwrap_or_default();
-                let is_of_gateway = ["gateway", "jobs"].contains(&section)
+                let is_of_gateway = ["gateway", "jobs", "records", "quality"].contains(&section)
                     || SECTIONS.iter().any(|(name, _)| *name == section);
                 // Any member can keep copies of the gateways' jobs, and reports stations that do not run.
                 key.starts_with("jobs.engine") || section == "stations" || !is_of_gateway

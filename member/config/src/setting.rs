@@ -14,6 +14,7 @@ use lineside_gateway::{
     upstream::config::{Protocol, Reason, UnsureMode},
 };
 use lineside_jobs::EngineSecret;
+use lineside_records_quality::AcceptedNok;
 use lineside_wire::ModelName;
 
 use super::{
@@ -229,6 +230,16 @@ impl Setting for String {
 impl Setting for ModelName {
     fn read(raw: &Raw) -> Option<Self> {
         raw.text()?.parse().ok()
+    }
+
+    fn write(&self) -> toml::Value {
+        toml::Value::String(self.to_string())
+    }
+}
+
+impl Setting for AcceptedNok {
+    fn read(raw: &Raw) -> Option<Self> {
+        String::read(raw)?.parse().ok()
     }
 
     fn write(&self) -> toml::Value {

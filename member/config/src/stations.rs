@@ -53,6 +53,8 @@ impl Table for StationConfig {
         "The model's verdict for a good part."
         fail: "a word";
         "The model's verdict for a bad part. Any third word is an error."
+        record: "true or false";
+        "Keep a record of each part, under the limits of `[records]`."
         camera(camera.url): "an `http(s)://` or `rtsp(s)://` URL, a device such as \"/dev/video0\", or \"none\""
             as CameraUrl;
         "An HTTP snapshot or MJPEG stream, an RTSP stream, or a video device. The last two need ffmpeg."

@@ -24,6 +24,7 @@ use crate::{
     gateway::budgets,
     gateway::cluster_limits::ClusterLimits,
     models::{Catalog, ModelRequest, ModelSharing, PieceServer, SharingProblem, rollouts},
+    records::{self, Recorder},
     stations::{Directory, Driver},
 };
 
@@ -112,6 +113,22 @@ impl RunningMember {
         self.background.spawn(budgets::run(own, Arc::clone(&self.cluster_state), self.mesh.clone()));
     }
 
+    /// Records what the settings ask for, and lets the gateway read the records of the cluster.
+    pub(super) fn keep_records(&mut self, services: &lineside_gateway::Services) {
+        let recorder = Recorder::new(&self.local, self.settings.clone());
+        services.shared.observers.add(recorder.clone());
+        self.background.spawn(Arc::clone(&recorder).run(Arc::clone(&self.local), self.discovery.clone()));
+        let directory = Arc::new(records::Directory {
+            recorder,
+            own: self.local.state().node,
+            cluster_state: Arc::clone(&self.cluster_state),
+            mesh: self.mesh.clone(),
+        });
+        services.set_records(&directory);
+        drop(self.service.records.set(Arc::downgrade(&directory)));
+        self.records = Some(directory);
+    }
+
     /// Runs the stations of this member, and lets its gateway find those of the others.
     pub(super) fn run_stations(&mut self) {
         let (local, cluster_state) = (Arc::clone(&self.local), Arc::clone(&self.cluster_state));
@@ -121,7 +138,8 @@ impl RunningMember {
             services.set_stations(&directory);
         }
         let gateway = self.service.gateway.get().cloned();
-        let driver = Driver { directory, discovery: self.discovery.clone(), gateway };
+        let recorder = self.records.as_ref().map(|records| Arc::clone(&records.recorder));
+        let driver = Driver { directory, discovery: self.discovery.clone(), gateway, recorder };
         let closing = self.closing.clone();
         // Waited for like the gateway, so that the PLCs hear of the end.
         self.gateway.spawn(async move {
@@ -156,6 +174,7 @@ impl RunningMember {
             discovery: self.discovery.clone(),
             cluster_state: Arc::clone(&self.cluster_state),
             gateway: self.services.clone(),
+            settings: self.settings.clone(),
             upstreams: Box::new(move || {
                 service.gateway.get().map_or_else(Default::default, |rpc| rpc.upstreams())
             }),

@@ -171,7 +171,15 @@ mod tests {
         assert!(DataDirLock::try_lock(&data).expect("writable").is_none());
         let node = NodeId::from_bytes([1; 16]);
         let members = ([127, 0, 0, 1], 7443).into();
-        let file = AddressFile { pid: 1, node, members, http: None, grpc: None, reachable: vec![members] };
+        let file = AddressFile {
+            pid: 1,
+            node,
+            members,
+            http: None,
+            grpc: None,
+            reachable: vec![members],
+            models: None,
+        };
         locked.publish(&file).expect("writable");
         let text = fs::read_to_string(data.join(ADDRESS_FILE)).expect("there");
         assert_eq!(serde_json::from_str::<AddressFile>(&text).expect("whole"), file);

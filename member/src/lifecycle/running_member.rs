@@ -13,6 +13,7 @@ use super::{data_dir::DataDirLock, stop::StopReason, systemd_notify::SystemdNoti
 use crate::{
     cluster::{local_member::LocalMember, state::ClusterState},
     config::Config,
+    records,
     rpc::service::MemberService,
 };
 
@@ -26,6 +27,8 @@ pub(crate) struct RunningMember {
     pub(crate) service: Arc<MemberService>,
     /// The gateway's limits and counters; told first that it is leaving.
     pub(crate) services: Option<Arc<Services>>,
+    /// The inspection records, if there is a gateway.
+    pub(crate) records: Option<Arc<records::Directory>>,
     /// Ends the gateway.
     pub(crate) closing: CancellationToken,
     /// The gateway and the stations, until they have closed.

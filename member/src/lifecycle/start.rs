@@ -39,6 +39,7 @@ use crate::{
         clock_skew::ClockSkews,
         local_member::{LocalMember, initial_state},
         mesh_adapters::MemberPresence,
+        resources::ResourceMeter,
         state::{ClusterContext, ClusterState},
     },
     config::Config,
@@ -137,6 +138,7 @@ fn assemble(
         pushed.clone(),
         distribution.as_ref().map(|(_, (server, _))| Arc::clone(server)),
     ));
+    drop(service.resources.set(ResourceMeter::new(config.data_dir())));
     let sockets = base.bind(&service)?;
     let (http, grpc) = sockets.gateway.as_ref().map_or((None, None), BoundGateway::addresses);
     let addresses = AddressFile::new(config, identity.node(), sockets.mesh.local_addr(), http, grpc);
@@ -271,6 +273,7 @@ impl Base<'_> {
             node,
             service,
             services: gateway.as_ref().map(|gateway| Arc::clone(&gateway.services)),
+            records: None,
             closing: CancellationToken::new(),
             gateway: JoinSet::new(),
             background: JoinSet::new(),
@@ -280,6 +283,7 @@ impl Base<'_> {
             systemd: Arc::clone(&self.options.systemd),
         };
         if let Some(gateway) = gateway {
+            running.keep_records(&gateway.services);
             self.serve(gateway, &mut running);
         }
         running.follow_cluster(Arc::clone(&self.skews));

@@ -21,6 +21,9 @@ const SERVER_WITHIN: Duration = Duration::from_secs(3);
 /// For the last write of the budgets: one small file.
 const BUDGETS_WITHIN: Duration = Duration::from_secs(2);
 
+/// For the records that wait to be written, with their images.
+const RECORDS_WITHIN: Duration = Duration::from_secs(3);
+
 /// How a member ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shutdown {
@@ -108,6 +111,11 @@ async fn leave(mut running: RunningMember) {
     };
     if !matches!(timeout(within, finished).await, Ok(true)) {
         tracing::warn!(?within, "not all running requests finished before the timeout");
+    }
+    if let Some(records) = &running.records
+        && timeout(RECORDS_WITHIN, records.recorder.close()).await.is_err()
+    {
+        tracing::warn!("the last inspection records were not written in time");
     }
     let closed = timeout(SERVER_WITHIN, running.service.engine.close()).await;
     if closed.is_err() {

@@ -11,6 +11,7 @@
 //!
 //! What begins with `jobs.` is the gateway's for every caller: jobs are kept there. So are `gateway.activity` and
 //! `upstreams.*`, `stations.list` and `stations.trigger`; `stations.forward` is about the stations of this member.
+//! `records.query` and `records.forward` need a gateway, too.
 //! `jobs.engine.connect` alone is the member's, which may keep copies of jobs without a gateway.
 //!
 //! `ping`, `member.state`, `trust.get`, `log`, `cluster.watch`, `models.rollout` and the methods by which models are copied are
@@ -34,12 +35,13 @@ use tokio_util::task::TaskTracker;
 
 use super::cluster_watch;
 use crate::{
-    authority::ca_worker::CaHandle,
-    cluster::{local_member::LocalMember, state::ClusterState},
+    authority::{ca_worker::CaHandle, login},
+    cluster::{local_member::LocalMember, resources::ResourceMeter, state::ClusterState},
     engine::LocalServer,
     gateway::budgets,
     lifecycle::{cordon::OperatorRpc, pushed_settings::SettingsRpc},
     models::PieceServer,
+    records,
     stations::{self, Directory},
 };
 
@@ -70,6 +72,10 @@ pub(crate) struct MemberService {
     pub(crate) cluster_state: OnceLock<Arc<ClusterState>>,
     /// Set once discovery runs. Weak, because it holds the mesh, which holds this.
     pub(crate) stations: OnceLock<Weak<Directory>>,
+    /// Set right after this is made.
+    pub(crate) resources: OnceLock<ResourceMeter>,
+    /// Set and weak likewise, if there is a gateway.
+    pub(crate) records: OnceLock<Weak<records::Directory>>,
     /// Calls that the gateway works on: waited for at the end.
     pub(crate) calls: TaskTracker,
 }
@@ -82,6 +88,14 @@ impl Service for MemberService {
                 let state = self.local.state();
                 answer(call, &*state)
             }
+            roles::MEMBER_RESOURCES => match self.resources.get() {
+                Some(meter) => meter.serve(call),
+                None => refuse(call, &starting()),
+            },
+            roles::LOGIN_CREATE => match login::create(&call, &self.local.state(), self.gateway.get()) {
+                Ok(code) => answer(call, &code),
+                Err(fault) => refuse(call, &fault),
+            },
             method::TRUST_GET => self.trust(call),
             method::CERTS_RENEW | method::CERTS_WEB => self.issue(call),
             roles::LOG => self.log(call),
@@ -122,6 +136,13 @@ impl Service for MemberService {
             },
             method::GATEWAY_USAGE => crate::gateway::cluster_limits::serve(self.gateway.get(), call),
             method::MODELS_ROLLOUT | method::TOKENIZE => self.by_own_node(call),
+            roles::RECORDS_QUERY | roles::RECORDS_FORWARD => match self.records.get().and_then(Weak::upgrade)
+            {
+                Some(directory) => records::serve(directory, call),
+                None => {
+                    refuse(call, &Fault::new(FaultCode::Unreachable, "this member has no running gateway"))
+                }
+            },
             roles::STATIONS_FORWARD => match self.stations.get().and_then(Weak::upgrade) {
                 Some(directory) => stations::serve(directory, call),
                 None => refuse(call, &starting()),
@@ -180,6 +201,8 @@ impl MemberService {
             gateway,
             cluster_state,
             stations: OnceLock::new(),
+            records: OnceLock::new(),
+            resources: OnceLock::new(),
             calls: TaskTracker::new(),
         }
     }

@@ -18,9 +18,11 @@ use super::{
     directory::{Directory, LocalStation},
     inspector::GatewayInspector,
     metrics::Tally,
+    observer::StationObserver,
     placement::place,
     problems,
 };
+use crate::records::Recorder;
 
 /// Interval of the checks of placement and problems. Each change of a problem is gossiped.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,6 +35,8 @@ pub(crate) struct Driver {
     pub(crate) discovery: Discovery,
     /// A member without one runs no station, and only reports.
     pub(crate) gateway: Option<GatewayRpc>,
+    /// There is one with each gateway.
+    pub(crate) recorder: Option<Arc<Recorder>>,
 }
 
 /// By name, each with the settings that it was started with.
@@ -76,7 +80,7 @@ impl Driver {
 
     /// Leaves alone the stations whose settings are the same.
     async fn reconcile(&self, running: &mut Running, wanted: &[StationConfig]) {
-        let Some(gateway) = &self.gateway else { return };
+        let (Some(gateway), Some(recorder)) = (&self.gateway, &self.recorder) else { return };
         // All of them first: a new station may take over a port or a camera.
         let outdated = running.extract_if(.., |_, (config, _)| !wanted.contains(config));
         let stops: Vec<_> = outdated
@@ -96,8 +100,16 @@ impl Driver {
                 cluster_state: Arc::clone(&self.directory.cluster_state),
                 config: Arc::new(config.clone()),
             };
-            let tally = Arc::new(Tally::default());
-            let station = Station::start(config.clone(), Arc::new(inspector), tally.clone());
+            let quality = gateway.shared().metrics.quality.station(&config.name, &config.model);
+            let tally = Arc::new(Tally::new(quality));
+            // Its first part must find the store open.
+            recorder.apply().await;
+            let observer = StationObserver {
+                config: config.clone(),
+                tally: Arc::clone(&tally),
+                recorder: Arc::clone(recorder),
+            };
+            let station = Station::start(config.clone(), Arc::new(inspector), Arc::new(observer));
             let local = LocalStation { handle: station.handle(), tally, model_problem: None };
             self.directory.stations().insert(config.name.clone(), local);
             running.insert(config.name.clone(), (config.clone(), station));
@@ -107,7 +119,7 @@ impl Driver {
 
     /// `missing` are the stations that their members do not run.
     fn report(&self, missing: &BTreeSet<String>) {
-        let Self { directory, discovery, gateway } = self;
+        let Self { directory, discovery, gateway, .. } = self;
         let (config, roster) = (directory.config(), directory.cluster_state.roster());
         let mut diagnostics = Vec::new();
         for station in &config.stations {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! settings, roster ─► placement ─► driver ─► Station ─► inspector ─► the gateway's inference service
-//!                                     │          └────► metrics
+//!                                     │          └────► observer ─► metrics, records
 //!                                     └─► problems ─► gossip ─► status
 //! any gateway ─► directory ─► the station here, or `stations.forward` to its member
 //! ```
@@ -13,6 +13,7 @@ mod directory;
 mod driver;
 mod inspector;
 mod metrics;
+mod observer;
 mod placement;
 mod problems;
 

@@ -17,7 +17,7 @@ use super::{
     Link,
     registers::{self, PLC_REGISTERS, STATION_OFFSET},
 };
-use crate::config::ModbusClientConfig;
+use crate::{config::ModbusClientConfig, driver};
 
 /// The pause before the next connection.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
@@ -61,13 +61,18 @@ async fn exchange(config: &ModbusClientConfig, link: &mut Link) -> Result<(), Pl
     loop {
         let is_running = link.apply(Input::Signals(plc.read().await?)).await.is_some();
         let mut signals = *link.signals.borrow_and_update();
-        if is_late(&signals, written.as_ref(), Instant::now()) {
+        if new_verdict(&signals, written.as_ref())
+            .is_some_and(|deadline| deadline <= Instant::now().into_std())
+        {
             tracing::warn!(part = signals.part, "the PLC responded too slowly to get the verdict in time");
             link.apply(Input::Undelivered).await;
             signals = *link.signals.borrow_and_update();
         }
         if written != Some(signals) {
             plc.write(&signals).await?;
+            if let Some(deadline) = new_verdict(&signals, written.as_ref()) {
+                drop(link.requests.send(driver::Request::Delivered(deadline)).await);
+            }
         }
         if written.replace(signals).is_none() {
             tracing::info!(address = config.address, "connected to the PLC");
@@ -83,11 +88,11 @@ async fn exchange(config: &ModbusClientConfig, link: &mut Link) -> Result<(), Pl
     }
 }
 
-/// Whether `signals` hold a verdict that the PLC does not have yet, and whose deadline has passed.
-fn is_late(signals: &StationSignals, written: Option<&StationSignals>, now: Instant) -> bool {
-    matches!(signals.result, Some(Outcome::Ok | Outcome::Nok))
-        && written.is_none_or(|written| written.deadline != signals.deadline)
-        && signals.deadline.is_some_and(|deadline| deadline <= now.into_std())
+/// The deadline of the verdict in `signals`, if the PLC does not have it yet.
+fn new_verdict(signals: &StationSignals, written: Option<&StationSignals>) -> Option<std::time::Instant> {
+    let is_new = matches!(signals.result, Some(Outcome::Ok | Outcome::Nok))
+        && written.is_none_or(|written| written.deadline != signals.deadline);
+    signals.deadline.filter(|_| is_new)
 }
 
 struct Plc<'a> {

@@ -8,7 +8,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use lineside_station::{ModbusClientConfig, Outcome, TriggerConfig};
+use lineside_station::{ErrorCode, ModbusClientConfig, Outcome, TriggerConfig};
 
 use crate::harness::{PASS, PATIENCE, TestStation, eventually};
 
@@ -37,6 +37,12 @@ async fn start(deadline: Duration, timeout: Duration) -> (TestStation, Plc) {
     let test = TestStation::start(TriggerConfig::ModbusClient(client), deadline).await;
     let stream = listener.accept().await.unwrap().0;
     (test, Plc { listener, stream, own: [0; 3], writes: Vec::new() })
+}
+
+/// Has the model pass the part, and waits until the station has the verdict.
+async fn pass(test: &mut TestStation) {
+    test.inference().await.respond(PASS);
+    test.until(|status| status.counts.ok == 1).await;
 }
 
 impl Plc {
@@ -90,14 +96,16 @@ impl Plc {
 async fn station_runs_the_handshake_and_leaves_no_ok_behind() {
     let (mut test, mut plc) = start(PATIENCE, PATIENCE).await;
     plc.trigger(7).await;
-    test.predict(PASS).await;
+    test.inference().await.respond(PASS);
     plc.until([0, 0, 1, 7, 0]).await;
+    assert_eq!(test.observed().await.result, Outcome::Ok);
     plc.own = [0, 1, 7];
     plc.until([0; 5]).await;
     plc.own = [0, 0, 7];
     plc.trigger(8).await;
-    test.predict(PASS).await;
+    test.inference().await.respond(PASS);
     plc.until([0, 0, 1, 8, 0]).await;
+    assert_eq!(test.observed().await.part.as_deref(), Some("8"));
     assert_eq!(test.handle.status().problems, [""; 0]);
     tokio::join!(test.station.stop(), plc.until([0, 0, 3, 8, 14]));
 }
@@ -107,10 +115,11 @@ async fn verdict_is_not_delivered_after_a_reconnection() {
     let (mut test, mut plc) = start(PATIENCE, PATIENCE).await;
     plc.trigger(7).await;
     plc.receive().await;
-    assert_eq!(test.predict(PASS).await.result, Outcome::Ok);
+    pass(&mut test).await;
     plc.reconnect().await;
     plc.until([0, 0, 3, 7, 13]).await;
     assert!(!plc.ever_saw_ok());
+    assert_eq!(test.observed().await.result, Outcome::Error(ErrorCode::PlcLost));
 }
 
 #[tokio::test]
@@ -119,11 +128,33 @@ async fn verdict_is_not_sent_after_its_deadline() {
     let (mut test, mut plc) = start(deadline, PATIENCE).await;
     plc.trigger(7).await;
     let response = plc.receive().await;
-    assert_eq!(test.predict(PASS).await.result, Outcome::Ok);
+    pass(&mut test).await;
     sleep(deadline).await;
     plc.stream.write_all(&response).await.unwrap();
     plc.until([0, 0, 3, 7, 8]).await;
     assert!(!plc.ever_saw_ok());
+    let observed = test.observed().await;
+    assert_eq!((observed.result, observed.prediction), (Outcome::Error(ErrorCode::Deadline), None));
+}
+
+#[tokio::test]
+async fn verdict_that_the_plc_did_not_wait_for_is_observed_as_an_error() {
+    let (mut test, mut plc) = start(PATIENCE, PATIENCE).await;
+    plc.trigger(7).await;
+    plc.own = [0, 1, 7];
+    // Up to a read, which is held back.
+    let response = loop {
+        let response = plc.receive().await;
+        if response[7] == 3 {
+            break response;
+        }
+        plc.stream.write_all(&response).await.unwrap();
+    };
+    pass(&mut test).await;
+    plc.stream.write_all(&response).await.unwrap();
+    plc.until([0; 5]).await;
+    assert!(!plc.ever_saw_ok());
+    assert_eq!(test.observed().await.result, Outcome::Error(ErrorCode::Deadline));
 }
 
 #[tokio::test]

@@ -11,11 +11,13 @@ use serde::Serialize;
 
 /// Whether refusals at this path have this form, also where nothing is served.
 pub fn is_ours(path: &str) -> bool {
-    // The caller of a station needs `executed` and `retryable`, which this form lacks.
-    path == "/v1" || path.starts_with("/v1/") && !path.starts_with("/v1/stations")
+    // No client of OpenAI's calls these, and the caller of a station needs `executed` and `retryable`.
+    let is_own = ["/v1/stations", "/v1/records", "/v1/login"].iter().any(|own| path.starts_with(own));
+    path == "/v1" || path.starts_with("/v1/") && !is_own
 }
 
-/// Why there is no answer, in OpenAI's form: at every path that begins with /v1/, except those of stations.
+/// Why there is no answer, in OpenAI's form: at every path that begins with /v1/, except those of stations, records
+/// and login.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "OpenAiError")]
 pub struct Body<'a> {

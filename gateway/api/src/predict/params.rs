@@ -7,9 +7,10 @@ use lineside_gateway_core::{
     errors::{Rejection, invalid},
     inference::{Inference, InferenceError, TaskBody, TaskRoute},
     models::PredictKind,
+    observe::PART_PARAMETER,
     worker_pool,
 };
-use lineside_wire::{Fault, Parameters};
+use lineside_wire::{Fault, Parameter, Parameters};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -32,6 +33,7 @@ struct Fields<'a> {
     threshold: Option<&'a RawValue>,
     #[serde(borrow)]
     heatmap: Option<&'a RawValue>,
+    part: Option<Parameter>,
 }
 
 /// The decoded params of `predict`.
@@ -69,6 +71,7 @@ impl PredictRequest {
                 parameters.insert(name.to_owned(), value.map_err(|rejection| fault(&rejection))?);
             }
         }
+        parameters.extend(fields.part.map(|part| (PART_PARAMETER.to_owned(), part)));
         let is_image = fields.image.is_some();
         let (body, content_type) = match (fields.image, fields.document.map(RawValue::get)) {
             (Some(image), None) => (decoded(&image)?, None),

@@ -61,7 +61,7 @@ impl PredictCall {
         Ok(Self { model, input: TaskInput::one(name, 1, body, parameters)?, image, texts })
     }
 
-    /// Runs it, and counts its verdicts. `room` covers the body.
+    /// Runs it. `room` covers the body.
     pub(super) async fn run(
         self,
         inference: Inference<'_>,
@@ -81,7 +81,6 @@ impl PredictCall {
         let done = inference.run_task(model, input, room).await?;
         done.encode(0, move |done| {
             let (document, verdicts) = document::<Verdicts>(done)?;
-            verdicts.counted().for_each(|word| shared.metrics.judged(&done.model, done.version, word));
             if let Some(((id, path), image)) = kept {
                 let answer = String::from_utf8_lossy(document).into_owned();
                 shared.recent.keep(KeptImage { id, path, image, answer }, shared.config().recent as usize);
@@ -136,13 +135,6 @@ struct RowVerdict {
 }
 
 impl Verdicts {
-    /// The verdicts for the metrics: each row is a part of its own.
-    fn counted(&self) -> impl Iterator<Item = &str> {
-        let mut rows = self.rows.iter().filter_map(|row| row.verdict.as_deref()).peekable();
-        let whole = self.verdict.as_deref().filter(|_| rows.peek().is_none());
-        rows.chain(whole)
-    }
-
     /// The verdict of the request, or else one line per row. `None` unless every row has one.
     fn lines(&self) -> Option<Vec<u8>> {
         let line = |verdict: &Option<String>| verdict.as_ref().map(|word| format!("{word}\n"));

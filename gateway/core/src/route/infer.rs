@@ -44,7 +44,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     )
     .needs(Permission::Infer)
     .works()
-    .with(&["TopK", "Threshold", "Heatmap", "Verdict"])
+    .with(&["TopK", "Threshold", "Heatmap", "Verdict", "Part", "PartHeader"])
     .takes(&[("image/jpeg", "Binary"), ("image/png", "Binary"), (BINARY, "Binary"), (JSON, "PredictDocument"), (TEXT, "PredictText"), ("text/csv", "PredictCsv"), (FORM, "PredictForm")])
     .gives(&[(JSON, "Prediction"), (TEXT, "VerdictWord")])
     .refuses(&[404]),

@@ -7,6 +7,7 @@ mod batches;
 mod generate;
 mod infer;
 mod jsonrpc;
+mod login;
 mod ollama;
 mod openai;
 mod predict;
@@ -73,9 +74,11 @@ pub(super) fn schemas() -> Map<String, Value> {
         generate::schemas(),
         infer::schemas(),
         jsonrpc::schemas(),
+        login::schemas(),
         ollama::schemas(),
         openai::schemas(),
         predict::schemas(),
+        super::records::schemas(),
         repository::schemas(),
         rerank::schemas(),
         responses::schemas(),

@@ -1,0 +1,148 @@
+//! Counts the verdicts of a finished prediction, and shows it to the gateway's observers.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http::HeaderValue;
+use lineside_client::InferCall;
+use lineside_wire::{Datatype, Fault, FaultCode, InferParams, ModelName, ModelVersion, Task};
+
+use super::{Inference, InferenceError, Inferred};
+use crate::{
+    observe::{self, Prediction, Reading, Verdict, Words},
+    worker_pool,
+};
+
+/// The length before an element of a BYTES tensor.
+const LENGTH_BYTES: usize = size_of::<u32>();
+
+/// What the parts of one request have in common.
+struct Request {
+    model: ModelName,
+    part: Option<String>,
+    image: Option<Bytes>,
+    id: Option<HeaderValue>,
+    duration: Duration,
+}
+
+/// Whether the call may give a prediction. A pipeline for images also takes its image as a tensor.
+pub(super) fn may_predict(params: &InferParams) -> bool {
+    params.task.map_or_else(|| has_image(params), |task| task == Task::Predict)
+}
+
+fn has_image(params: &InferParams) -> bool {
+    matches!(&params.inputs[..], [input] if input.name == Task::IMAGE && input.datatype == Datatype::Bytes)
+}
+
+impl Inference<'_> {
+    /// Reports a prediction, and notes its worst verdict in its flight.
+    pub(super) async fn observe(&self, call: &InferCall, part: Option<String>, inferred: &mut Inferred) {
+        let result = &inferred.reply.result;
+        let [output] = &result.outputs[..] else { return };
+        if output.name != Task::PREDICTION || output.datatype != Datatype::Bytes {
+            return;
+        }
+        let (request, version) = (self.request(call, part), result.version);
+        let document = element(&inferred.reply.payload);
+        let is_unsure = inferred.flight.source.as_ref().is_some_and(|source| source.is_unsure);
+        let (shared, models) = (Arc::clone(self.shared()), self.gateway.models_for(request.model.as_str()));
+        let (answered_as, is_station) = (result.model.clone(), self.envelope.is_station);
+        let worst = worker_pool::run(document.len(), move || {
+            let words = Words::of(&models, request.model.as_str(), version);
+            let mut worst = Verdict::None;
+            let mut report = |prediction: Prediction<'_>| {
+                worst = worst.max(prediction.verdict);
+                if !is_station {
+                    shared.observers.observe(&prediction);
+                }
+            };
+            let read = observe::each_part(&document, |part, json| {
+                part.word().inspect(|word| shared.metrics.judged(&answered_as, version, word));
+                report(request.judged(version, part, part.verdict(&words, is_unsure), json));
+            });
+            if let Err(error) = read {
+                let fault =
+                    Fault::new(FaultCode::Internal, format!("the prediction cannot be read: {error}"));
+                report(request.failed(&fault));
+            }
+            worst
+        })
+        .await;
+        inferred.flight.verdict = (!matches!(worst, Verdict::None | Verdict::Error)).then(|| worst.name());
+    }
+
+    /// Reports that a model which exists gave no prediction.
+    pub(super) fn observe_error(&self, call: &InferCall, part: Option<String>, error: &InferenceError) {
+        // A job is run again, and its part would count twice.
+        let is_repeated = self.envelope.job_timeout.is_some() && error.fault.retryable;
+        if is_repeated || self.envelope.is_station {
+            return;
+        }
+        let name = call.params.model.as_str();
+        let predicts = || {
+            let models = self.gateway.models_for(name);
+            models.iter().any(|model| model.name.as_str() == name && model.tasks.contains(&Task::Predict))
+        };
+        if call.params.task.is_some() || predicts() {
+            self.shared().observers.observe(&self.request(call, part).failed(&error.fault));
+        }
+    }
+
+    fn request(&self, call: &InferCall, part: Option<String>) -> Request {
+        let image = has_image(&call.params).then(|| match &call.payload.clone().into_chunks()[..] {
+            [whole] => element(whole),
+            [length, image] if length.len() == LENGTH_BYTES => image.clone(),
+            chunks => element(&chunks.concat().into()),
+        });
+        Request {
+            model: call.params.model.clone(),
+            part: part.or_else(|| self.envelope.part.clone()),
+            image,
+            id: self.state.as_ref().map(|state| state.id.clone()),
+            duration: self.envelope.arrived.elapsed(),
+        }
+    }
+}
+
+impl Request {
+    fn without_result(&self) -> Prediction<'_> {
+        Prediction {
+            model: &self.model,
+            version: None,
+            verdict: Verdict::Error,
+            score: None,
+            part: self.part.as_deref(),
+            request_id: self.id.as_ref().and_then(|id| id.to_str().ok()),
+            duration: self.duration,
+            error: None,
+            document: None,
+            image: self.image.as_ref(),
+        }
+    }
+
+    fn failed<'a>(&'a self, fault: &'a Fault) -> Prediction<'a> {
+        Prediction { error: Some(fault), ..self.without_result() }
+    }
+
+    fn judged<'a>(
+        &'a self,
+        version: ModelVersion,
+        part: &'a Reading<'_>,
+        verdict: Verdict,
+        json: &'a [u8],
+    ) -> Prediction<'a> {
+        Prediction {
+            version: Some(version),
+            verdict,
+            score: part.score(),
+            document: Some(json),
+            ..self.without_result()
+        }
+    }
+}
+
+/// The first element of a BYTES tensor, as far as it is there.
+fn element(tensor: &Bytes) -> Bytes {
+    let Some((length, rest)) = tensor.split_first_chunk() else { return Bytes::new() };
+    tensor.slice_ref(&rest[..rest.len().min(u32::from_le_bytes(*length) as usize)])
+}

@@ -1,0 +1,24 @@
+//! The gateway's side of inspection records: who may read what, and in which form.
+//!
+//! ```text
+//! HTTP ─► routes, download ─┬─► params ─► service ─► RecordBackend: the member, which asks the cluster
+//! JSON-RPC ─────────────────┘             rights, scope    ▲
+//! a command ─► client ─► QUIC ─────────────────────────────┘
+//! ```
+//!
+//! **Invariant:** this crate opens no store, and knows no member list.
+
+mod backend;
+mod client;
+mod download;
+mod params;
+mod routes;
+mod schemas;
+mod service;
+
+pub use backend::{Counted, Found, RecordBackend, Request, unknown_record};
+pub use client::RecordsClient;
+pub use params::{Call, CorrectParams, GetParams, SearchParams, SeriesParams};
+pub use routes::answer;
+pub use schemas::schemas;
+pub use service::RecordService;

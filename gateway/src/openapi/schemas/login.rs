@@ -1,0 +1,23 @@
+//! Logging in to the web UI.
+
+use serde_json::{Value, json};
+
+pub(super) fn schemas() -> Value {
+    json!({
+        "LoginCode": {
+            "type": "object",
+            "required": ["code"],
+            "properties": {"code": {"type": "string", "description": "From the link of `lineside login`."}},
+            "additionalProperties": false,
+            "examples": [{"code": "lsc_0123456789abcdef0123456789abcdef"}],
+        },
+        "LoginSession": {
+            "type": "object",
+            "required": ["key", "expires"],
+            "properties": {
+                "key": {"type": "string", "description": "Used like an API key."},
+                "expires": {"type": "integer", "description": "In seconds since 1970."},
+            },
+        },
+    })
+}

@@ -1,0 +1,59 @@
+//! The metrics of this member's store.
+
+use std::fmt;
+
+use lineside_records::Health;
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, EncodeMetric as _},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+};
+
+/// The store at the moment of a scrape.
+#[derive(Debug)]
+pub(super) struct Snapshot {
+    /// `None` while the store does not open.
+    pub(super) health: Option<Health>,
+    /// Records that came while it did not.
+    pub(super) lost: u64,
+}
+
+impl Collector for Snapshot {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+        let read = |field: fn(&Health) -> u64| self.health.as_ref().map_or(0, field);
+        let lost = self.lost + read(|health| health.records_dropped);
+        for (name, help, count) in [
+            (
+                "lineside_records_written",
+                "Inspection records that were stored",
+                read(|health| health.written),
+            ),
+            ("lineside_records_dropped", "Inspection records that could not be stored", lost),
+            (
+                "lineside_records_images_dropped",
+                "Images that could not be stored",
+                read(|health| health.images_dropped),
+            ),
+        ] {
+            ConstCounter::new(count).encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                MetricType::Counter,
+            )?)?;
+        }
+        for (name, help, value) in [
+            ("lineside_records_store_up", "1 while the store of records is open", read(|_| 1)),
+            ("lineside_records_stored", "Inspection records in the store", read(|health| health.records)),
+            (
+                "lineside_records_stored_bytes",
+                "Size of the records and their images",
+                read(|health| health.bytes),
+            ),
+        ] {
+            let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
+            gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,21 @@
+//! Passes a station's results to whoever counts or keeps them.
+
+use std::sync::Arc;
+
+use lineside_station::{Inspection, Observer, StationConfig};
+
+use super::metrics::Tally;
+use crate::records::Recorder;
+
+pub(super) struct StationObserver {
+    pub(super) config: StationConfig,
+    pub(super) tally: Arc<Tally>,
+    pub(super) recorder: Arc<Recorder>,
+}
+
+impl Observer for StationObserver {
+    fn observe(&self, inspection: &Inspection) {
+        self.tally.observe(inspection);
+        self.recorder.inspected(&self.config, inspection);
+    }
+}
