@@ -25,16 +25,12 @@ pub(crate) struct Summary {
 
 pub(crate) fn summarize(json: &[u8]) -> Summary {
     let Ok(prediction) = serde_json::from_slice::<Value>(json) else { return Summary::default() };
-    let boxes = || list(&prediction["boxes"]);
-    let crops = boxes().filter_map(|found| found["results"].as_object()).flat_map(|results| results.values());
-    // A classifier lists several classes, but only the first is its finding.
-    let results = [&prediction].into_iter().chain(crops);
-    let mut found: Vec<&Value> =
-        results.flat_map(|result| top(&result["labels"]).into_iter().chain(list(&result["boxes"]))).collect();
-    found.sort_by(|a, b| rank(b).total_cmp(&rank(a)));
+    let mut found = Vec::new();
+    collect(&prediction, false, &prediction["verdict"], &mut found);
+    found.sort_by(|a, b| b.is_decisive.cmp(&a.is_decisive).then(rank(b.entry).total_cmp(&rank(a.entry))));
 
     let mut labels: Vec<Label> = Vec::new();
-    for entry in found {
+    for Finding { entry, .. } in &found {
         let mut label = entry["label"].as_str().unwrap_or_default().to_owned();
         truncate(&mut label, TEXT_BYTES_MAX);
         if !label.is_empty() && labels.iter().all(|known| known.label != label) {
@@ -44,9 +40,27 @@ pub(crate) fn summarize(json: &[u8]) -> Summary {
             break;
         }
     }
-    let best = |name: &str| top(&prediction[name])?["score"].as_f64();
-    let score = prediction["anomaly"]["score"].as_f64().or_else(|| best("labels")).or_else(|| best("boxes"));
+    let score = prediction["anomaly"]["score"].as_f64().or_else(|| found.first()?.entry["score"].as_f64());
     Summary { score, labels, is_kept: json.len() <= BYTES_MAX && depth(&prediction) <= DEPTH_MAX }
+}
+
+/// A class or a box.
+struct Finding<'a> {
+    entry: &'a Value,
+    /// It is from a pipeline's step whose verdict is also the pipeline's: the scratch, and not the part that has it.
+    is_decisive: bool,
+}
+
+/// Adds what a result and its steps found. The JSON parser has limited the depth.
+fn collect<'a>(result: &'a Value, is_decisive: bool, verdict: &Value, found: &mut Vec<Finding<'a>>) {
+    // A classifier lists several classes, but only the first is its finding.
+    let entries = top(&result["labels"]).into_iter().chain(list(&result["boxes"]));
+    found.extend(entries.map(|entry| Finding { entry, is_decisive }));
+    let crops = list(&result["boxes"]).filter_map(|entry| entry["results"].as_object());
+    let whole_image = list(&result["steps"]).map(|step| &step["result"]);
+    for step in crops.flat_map(|results| results.values()).chain(whole_image) {
+        collect(step, verdict.is_string() && step["verdict"] == *verdict, verdict, found);
+    }
 }
 
 fn list(value: &Value) -> impl DoubleEndedIterator<Item = &Value> {
@@ -96,7 +110,19 @@ mod tests {
             {"label": "screw", "score": 0.5},
             {"label": "screw", "score": 0.93, "results": {"state": state}},
         ]});
-        assert_eq!(found(&boxes), (vec!["bent".into(), "screw".into()], Some(0.93)));
+        assert_eq!(found(&boxes), (vec!["bent".into(), "screw".into()], Some(0.98)));
+        let whole_image = json!({"steps": [{"name": "state", "result": state}]});
+        assert_eq!(found(&whole_image), (vec!["bent".into()], Some(0.98)));
+    }
+
+    #[test]
+    fn what_failed_a_pipeline_comes_first_whatever_its_score() {
+        let part = |label, score, verdict| {
+            let surface = json!({"labels": [{"label": label, "score": score}], "verdict": verdict});
+            json!({"label": "part", "score": 1.0, "results": {"surface": surface}})
+        };
+        let tray = json!({"verdict": "NOK", "boxes": [part("ok", 0.9, "OK"), part("scratch", 0.5, "NOK")]});
+        assert_eq!(found(&tray), (vec!["scratch".into(), "part".into(), "ok".into()], Some(0.5)));
     }
 
     #[test]

@@ -132,9 +132,10 @@ pub struct Record {
     pub version: Option<String>,
     /// The verdict that the caller got. A correction does not change it.
     pub verdict: Verdict,
-    /// The anomaly score, or the best score of the classes or boxes.
+    /// The anomaly score, or that of the first label.
     pub score: Option<f64>,
-    /// What was found, best first and each once: the top class, the boxes' labels, and each crop's top class.
+    /// What was found, each once: the top class and the boxes' labels, also of a pipeline's steps. Those of steps that
+    /// share the pipeline's verdict come first, and then the best score.
     pub labels: Vec<Label>,
     /// The model's response.
     pub prediction: Option<serde_json::Value>,
