@@ -65,7 +65,7 @@ export function machineState(row) {
 export function modelState(versions, activity, diagnostics = []) {
   if (versions.some(serves)) {
     if (isFailing(activity)) return { level: "bad", word: "failing" };
-    const own = diagnostics.filter((one) => one.model === versions[0].name && needsAttention(one));
+    const own = diagnostics.filter((one) => one.model === versions[0].name && needsAttention(one) && !stationOf(one));
     const worst = own.find((one) => levelOf(one) === "bad") ?? own.find((one) => !PASSING.includes(one.about));
     return worst ? { level: levelOf(worst), word: "attention", reason: worst.message } : { level: "good", word: "serves" };
   }
@@ -145,17 +145,22 @@ export function findings(news, { t, time, until, share }, now) {
   return found.sort((a, b) => Number(b.level === "bad") - Number(a.level === "bad"));
 }
 
+/** A diagnostic has a field for the model, but names its station only in the text. @param {import("./live.js").Diagnostic} diagnostic */
+export const stationOf = ({ message }) => /^station ([^\s:]+):/.exec(message)?.[1];
+
 /** @param {import("./live.js").Diagnostic} diagnostic @param {import("./live.js").PartCounts[]} parts @param {import("./en.js").Texts} t */
 function qualityHeading({ about, model, message }, parts, t) {
   if (about !== "quality") return undefined;
-  // A diagnostic has a field for the model, but names its station only in the text.
   const rows = parts.filter((row) => row.model === model && row.warning);
   const row = rows.find(({ station }) => station && message.split(/[^\w.-]+/).includes(station)) ?? rows.find(({ station }) => !station);
   return row?.warning && `${row.station ?? row.model}: ${t.warnings[row.warning] ?? t.attention}`;
 }
 
 /** @param {import("./live.js").Diagnostic} diagnostic @param {import("./en.js").Texts} t */
-export function heading({ about, member, model }, t) {
+export function heading(diagnostic, t) {
+  const { about, member, model } = diagnostic;
+  const station = stationOf(diagnostic);
+  if (station) return t.memberTrouble(station);
   if (model && about === "requests") return t.modelRejects(model);
   if (model && about === "versions") return t.versionsDiffer(model);
   if (model && about === "loading") return `${model}: ${t.loading}`;

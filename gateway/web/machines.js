@@ -89,7 +89,7 @@ function usageOf(node) {
   /** @param {string} name @param {number} value @param {string} text */
   const gauge = (name, value, text) => h("div", null, h("dt", null, name), h("dd", null, h("span", null, text), h("meter", { value, "aria-label": name })));
   /** @param {string} name @param {import("./live.js").Space} [space] */
-  const spaceGauge = (name, space) => space && gauge(name, space.used / (space.total || 1), `${words.size(space.used)} / ${words.size(space.total)}`);
+  const spaceGauge = (name, space) => space && gauge(name, space.used / (space.total || 1), `${words.size(space.used)} / ${words.size(space.total)}`.replace(/ (\w+)( \/ .* \1)$/, "$2"));
   const gauges = [
     cpu !== undefined && gauge("CPU", cpu, `${words.share(cpu)}${cores ? ` · ${t.cores(cores)}` : ""}`),
     spaceGauge(t.memory, memory),

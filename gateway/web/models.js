@@ -7,7 +7,7 @@ import { call, changed, link, may, news } from "./live.js";
 import { snippets } from "./snippets.js";
 import { trend } from "./trend.js";
 import { tryIt } from "./try.js";
-import { isArriving, samplesOffer, uploader } from "./upload.js";
+import { isArriving, samplesOffer, uploadResult, uploader } from "./upload.js";
 import { versions as versionTable } from "./versions.js";
 import { facts, state, trouble } from "./widgets.js";
 import * as words from "./words.js";
@@ -105,12 +105,13 @@ function details(name, versions) {
         may("models.unload") && isServed && h("button", { key: "change", class: "quiet", disabled: shown.isBusy, onclick: () => change("models.unload") }, t.unloadModel),
       ),
     ),
+    uploadResult(name),
     reason && h("p", { class: "finding" }, reason),
     trouble(shown.changes),
     trouble(error),
     trend(name, versions.some((model) => model.tasks?.includes("predict"))),
-    h("section", { key: "versions", class: "panel versions" }, h("h3", null, t.versions), versionTable(name), may("repository.push") && uploader(name)),
     info && h("section", { key: "try", class: "panel try", "aria-label": t.tryIt }, h("h3", null, t.tryIt), isServed ? tryIt(info) : h("p", null, t.notNow)),
+    h("section", { key: "versions", class: "panel versions" }, h("h3", null, t.versions), versionTable(name), may("repository.push") && uploader(name)),
     h("section", { key: "about", class: "panel about" }, about(name)),
     info && isServed && h("section", { key: "code", class: "panel" }, h("h3", null, t.fromPrograms), snippets(info)),
   ];

@@ -17,8 +17,8 @@ const { t } = words;
 /** Findings that are told in full; the rest is counted. */
 const TOLD_MAX = 4;
 
-/** Cards of a display on a wall: more could not be read from afar. */
-const WALL_CARDS_MAX = 24;
+/** Cards of a display on a wall, and of its strip: more could not be read from afar. */
+const [WALL_CARDS_MAX, WALL_STRIP_MAX] = [24, 4];
 
 /** Cards that show their last NOK images, and the images of each: every one is an original. */
 const [IMAGE_CARDS_MAX, WALL_IMAGE_CARDS_MAX, IMAGES] = [6, 2, 4];
@@ -55,8 +55,11 @@ export function view(isWall) {
   const busy = subjects.filter((one) => one.isBusy);
   const idle = subjects.filter((one) => !one.isBusy);
   const shown = busy.slice(0, isWall ? WALL_CARDS_MAX : undefined);
-  const [large, small] = isWall ? [shown, []] : [shown.filter((one) => one.parts), shown.filter((one) => !one.parts)];
-  const withImages = isWall ? (shown.length <= WALL_IMAGE_CARDS_MAX ? shown.length : 0) : IMAGE_CARDS_MAX;
+  const plain = shown.filter((one) => !one.parts);
+  // Models without verdicts get smaller cards. On a wall, these have one strip below the others.
+  const small = !isWall || (plain.length < shown.length && plain.length <= WALL_STRIP_MAX) ? plain : [];
+  const large = shown.filter((one) => !small.includes(one));
+  const withImages = isWall && large.length > WALL_IMAGE_CARDS_MAX ? 0 : IMAGE_CARDS_MAX;
   return [
     h("section", { key: "verdict", class: `verdict ${worst?.level ?? "good"}` }, verdict(worst, models.size)),
     others.length > 0 &&
@@ -66,7 +69,7 @@ export function view(isWall) {
         others.slice(0, TOLD_MAX).map((one) => h("li", null, shape(one.level), h("div", null, told(one, "h2")))),
         others.length > TOLD_MAX && h("li", null, t.more(others.length - TOLD_MAX)),
       ),
-    (isWall || large.length > 0) && h("div", { key: "large", class: "cards large", style: { "--columns": columns(shown.length) } }, large.map((one, at) => card(one, at < withImages))),
+    (isWall || large.length > 0) && h("div", { key: "large", class: "cards large", style: { "--columns": columns(large.length) } }, large.map((one, at) => card(one, at < withImages))),
     small.length > 0 && h("div", { key: "small", class: "cards" }, small.map((one) => card(one, false))),
     busy.length > shown.length && h("p", { class: "small" }, t.more(busy.length - shown.length)),
     idle.length > 0 && h("div", { key: "idle", class: "idle-row" }, h("h2", null, t.idle), h("ul", { "aria-label": t.idle }, idle.map(chip))),
@@ -206,6 +209,6 @@ function lastNok(source) {
   return [
     h("p", { class: "small last" }, h("span", null, records.length > 0 ? t.lastNok : data.recording ? t.noNok : t.recordingOff), h("a", { href: partsLink(source) }, data.recording ? t.showParts : t.switchRecordingOn)),
     unreachable(data.unreachable),
-    records.length > 0 && h("div", { class: "gallery" }, records.map((record) => tile(record, filters))),
+    records.length > 0 && h("div", { class: "gallery" }, records.map((record) => tile(record, filters, true))),
   ];
 }

@@ -5,7 +5,7 @@ import { h } from "./dom.js";
 import { ask, changed, may, news, now } from "./live.js";
 import { loginHint } from "./login.js";
 import { detail } from "./part.js";
-import { VERDICTS, getRecords, partsLink, queryOf, recordingHint, tiles, unreachable } from "./records.js";
+import { VERDICTS, gallery, getRecords, partsLink, queryOf, recordingHint, unreachable } from "./records.js";
 import { expire, resource } from "./resource.js";
 import { choice, save, trouble } from "./widgets.js";
 import { HOUR, localTime, t } from "./words.js";
@@ -56,7 +56,7 @@ export function view(id, filters) {
     trouble(download.error),
     trouble(page.error),
     unreachable(page.data?.unreachable),
-    h("div", { key: "gallery", class: "gallery", "aria-busy": String(!page.data) }, tiles(records, filters)),
+    gallery(records, filters),
     page.data && records.length === 0 && h("div", { class: "empty" }, h("h2", null, isRecording ? t.noParts : t.recordingOff), isRecording ? h("details", null, h("summary", null, t.switchRecordingOn), recordingHint(filters.model)) : recordingHint(filters.model)),
     h(
       "div",

@@ -14,7 +14,7 @@ export const SHOWN_MAX = 16;
 
 /** @param {any} answer @param {...import("./dom.js").Child} more */
 export function prediction({ verdict, reasons, labels, boxes, entities, anomaly, embedding, truncated, steps }, ...more) {
-  const found = boxes ? allBoxes(boxes).map((box) => ({ ...box, label: [box.label ?? box.index, ...laterLabels(box)].join(" → ") })) : entities;
+  const found = boxes ? allBoxes(boxes).map(listed) : entities;
   const summaries = (steps ?? []).map((/** @type {any} */ step) => [step.name, summary(step.result ?? step)]).filter((/** @type {string[]} */ [, text]) => text);
   const things = found ?? labels ?? (anomaly && [{ label: t.anomalyScore, score: anomaly.score }, { label: t.threshold, score: anomaly.threshold }]);
   return h(
@@ -31,6 +31,13 @@ export function prediction({ verdict, reasons, labels, boxes, entities, anomaly,
     embedding && h("p", { class: "values" }, embedding.slice(0, SHOWN_MAX).map(digits).join("  "), ` … ${t.numbers(number(embedding.length))}`),
     steps && stepList(steps),
   );
+}
+
+/** A box in the list. If one later step classified it, the score is that of its class. @param {Box} box */
+function listed(box) {
+  const results = Object.values(box.results ?? {});
+  const best = results.length === 1 && results[0].labels?.[0];
+  return { label: [box.label ?? box.index, ...(best ? [best.label ?? best.index] : laterLabels(box))].join(" → "), score: (best || box).score };
 }
 
 /** A pipeline's boxes, each followed by those that later steps found in it. @param {Box[]} boxes @returns {Box[]} */

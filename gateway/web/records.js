@@ -20,9 +20,6 @@ import { exact, score, t } from "./words.js";
 /** The level and the word of each verdict. @type {Record<string, [string, string]>} */
 export const VERDICTS = { nok: ["bad", "NOK"], unsure: ["warn", t.unsure], error: ["fault", t.error], ok: ["good", "OK"], none: ["idle", t.noVerdict] };
 
-/** Parts without an image that fit one tile. */
-const RUN_MAX = 8;
-
 /** A query string without the empty values. @param {Query} query */
 export function queryOf(query) {
   const text = String(new URLSearchParams(Object.entries(query).flatMap(([name, value]) => (value ? [[name, String(value)]] : []))));
@@ -66,31 +63,30 @@ export function causes({ prediction, error, labels }) {
 }
 
 /** A part in a gallery. @param {PartRecord} record @param {Query} filters */
-export function tile(record, filters) {
-  const { id, verdict, correction, part, time_ms, prediction } = record;
-  const cause = causes(record).slice(0, 3).join(", ") || prediction?.reasons?.[0]?.replace(/^step "(.*?)"/, "$1");
+export function tile(record, filters, isNarrow = false) {
+  const { id, verdict, correction, part, time_ms, prediction, station, model } = record;
+  const found = causes(record);
+  // There is room for one score at most.
+  const names = found.length > 1 || isNarrow ? [...new Set(found.map((text) => text.replace(/ [^ ]+%$/, "")))] : found;
+  const cause = names.join(", ") || prediction?.reasons?.[0]?.replace(/^step "(.*?)"/, "$1");
   return h(
     "a",
     { key: id, class: `part ${verdict}`, href: partsLink(filters, id) },
     h("span", { class: "frame" }, recordImage(record, false)),
     h("span", { class: "line" }, verdictTag(verdict), " ", h("b", { title: cause }, cause)),
-    h("span", { class: "line small" }, h("time", null, exact(time_ms)), " ", h("span", null, correction ? h("em", null, t.correctedTo(VERDICTS[correction.verdict][1])) : part && `#${part}`)),
+    h("span", { class: "line small" }, h("time", null, exact(time_ms)), " ", !filters.station && !filters.model && h("span", { class: "wide" }, station ?? model), " ", h("span", null, correction ? h("em", null, t.correctedTo(VERDICTS[correction.verdict][1])) : part && `#${part}`)),
   );
 }
 
-/** Most good parts have no image: a run of them shares one tile, so that the others keep the room. @param {PartRecord[]} records @param {Query} filters */
-export function tiles(records, filters) {
-  const isBrief = (/** @type {PartRecord} */ record) => !record.image && !record.correction && ["ok", "none"].includes(record.verdict);
-  /** @type {PartRecord[][]} */
-  const runs = [];
-  for (const record of records) {
-    const run = runs.at(-1);
-    if (run && run.length < RUN_MAX && isBrief(record) && isBrief(run[0])) run.push(record);
-    else runs.push([record]);
-  }
+/** Most good parts have no image: they are listed below the others, which keep the room. @param {PartRecord[]} records @param {Query} filters */
+export function gallery(records, filters) {
+  const brief = records.filter(({ image, correction, verdict }) => !image && !correction && ["ok", "none"].includes(verdict));
   /** @param {PartRecord} record */
   const line = ({ id, verdict, time_ms, part }) => h("a", { key: id, class: "line", href: partsLink(filters, id) }, verdictTag(verdict), " ", h("time", null, exact(time_ms)), " ", h("span", null, part && `#${part}`));
-  return runs.map((run) => (isBrief(run[0]) ? h("div", { key: run[0].id, class: "run" }, run.map(line)) : tile(run[0], filters)));
+  return [
+    h("div", { key: "gallery", class: "gallery" }, records.filter((record) => !brief.includes(record)).map((record) => tile(record, filters))),
+    brief.length > 0 && h("section", { key: "brief", class: "brief" }, h("h2", { class: "small" }, t.withoutImage), h("div", { class: "gallery" }, brief.map(line))),
+  ];
 }
 
 /** @param {string[] | undefined} members */

@@ -25,21 +25,20 @@ const PERIODS = {
 /** From the axis upwards: what needs attention can be compared best there. */
 const STACK = ["nok", "error", "unsure", "ok", "none"];
 
-let chosen = "shift";
+let chosen = "";
 
 /** @param {string} model @param {boolean} isRecordable */
 export function trend(model, isRecordable) {
   const hasRecords = isRecordable && may("records");
-  const period = hasRecords ? chosen : "hour";
+  const recent = news.parts.find((row) => row.model === model && !row.station);
+  const period = hasRecords ? chosen || (recent && isUnrecorded(model) ? "hour" : "shift") : "hour";
   const { step, count } = PERIODS[period];
-  // Bars begin at round local times.
-  const offset = new Date(now()).getTimezoneOffset() * MINUTE;
-  const from = (Math.floor((now() - offset) / step) - count + 1) * step + offset;
-  const series = period === "hour" ? undefined : resource(`series ${model} ${period}`, EVERY, (signal) => getRecords("/series", { model, from, to: from + count * step, step }, signal));
+  const from = startOf(period);
+  const series = period === "hour" ? undefined : seriesOf(model, period);
   /** @type {Record<string, number>[]} */
   const buckets = series?.data?.buckets ?? [];
   const times = series ? buckets.map((bucket) => bucket.time_ms) : Array.from({ length: count }, (_, at) => from + at * step);
-  const counts = series ? Object.fromEntries(STACK.map((name) => [name, buckets.map((bucket) => bucket[name])])) : news.parts.find((row) => row.model === model && !row.station);
+  const counts = series ? Object.fromEntries(STACK.map((name) => [name, buckets.map((bucket) => bucket[name])])) : recent;
   const layers = counts ? layersOf(counts) : requestLayers(news.activity[model]);
   const isEmpty = layers.every(({ values }) => total(values) === 0);
   if (isEmpty && !isRecordable) return null;
@@ -51,10 +50,28 @@ export function trend(model, isRecordable) {
     unreachable(series?.data?.unreachable),
     isEmpty
       ? (!series || series.data) && [h("p", null, series ? t.noParts : t.noRequestsThisHour), series && h("details", null, h("summary", null, t.switchRecordingOn), recordingHint(model))]
-      : charts(layers, times, PERIODS[period], offset, t.perBar[period]),
+      : charts(layers, times, PERIODS[period], t.perBar[period]),
     hasRecords && !isEmpty && h("a", { href: partsLink({ model, range: period }) }, t.showParts),
   );
 }
+
+const zoneOffset = () => new Date(now()).getTimezoneOffset() * MINUTE;
+
+/** Bars begin at round local times. @param {string} period */
+function startOf(period) {
+  const { step, count } = PERIODS[period];
+  return (Math.floor((now() - zoneOffset()) / step) - count + 1) * step + zoneOffset();
+}
+
+/** @param {string} model @param {string} period */
+function seriesOf(model, period) {
+  const { step, count } = PERIODS[period];
+  const from = startOf(period);
+  return resource(`series ${model} ${period}`, EVERY, (signal) => getRecords("/series", { model, from, to: from + count * step, step }, signal));
+}
+
+/** @param {string} model */
+const isUnrecorded = (model) => seriesOf(model, "shift").data?.buckets.every((/** @type {any} */ bucket) => STACK.every((name) => bucket[name] === 0));
 
 /** @param {string} period */
 function choose(period) {
@@ -71,8 +88,9 @@ export function requestLayers(activity) {
   return [{ name: "error", label: t.error, values: failed }, { name: "none", label: t.succeeded, values: calls.map((all, at) => Math.max(0, all - failed[at])) }];
 }
 
-/** The counts, and below them the NOK share. @param {import("./chart.js").Layer[]} layers @param {number[]} times @param {(typeof PERIODS)[string]} period @param {number} offset @param {string} unit */
-function charts(layers, times, { tick, label }, offset, unit) {
+/** The counts, and below them the NOK share. @param {import("./chart.js").Layer[]} layers @param {number[]} times @param {(typeof PERIODS)[string]} period @param {string} unit */
+function charts(layers, times, { tick, label }, unit) {
+  const offset = zoneOffset();
   const used = layers.filter(({ values }) => total(values) > 0);
   const axis = { ticks: times.map((at) => ((at - offset) % tick === 0 ? label(at) : "")), titles: times.map(time) };
   const [ok, nok] = ["ok", "nok"].map((name) => layers.find((layer) => layer.name === name)?.values ?? []);

@@ -30,14 +30,20 @@ function setUpload(next) {
 
 /** The drop zone for a new version of `target`, or without one for any model. @param {string} target */
 export function uploader(target) {
-  const { files, error, done } = upload.target === target ? upload : /** @type {typeof upload} */ ({});
+  const { files, error } = upload.target === target ? upload : /** @type {typeof upload} */ ({});
   return dropArea(
     { label: target ? t.dropVersion : t.dropModel, hint: !target && t.modelFiles, isSmall: Boolean(target || files), isMultiple: true },
     (dropped) => choose(target, dropped),
     files && uploadForm(target, files),
     trouble(error),
-    done && h("p", { role: "status" }, state("good", t.uploaded(done.name, done.version)), done.inherited?.length ? h("small", null, " ", t.inherited(done.inherited.join(", "))) : null),
   );
+}
+
+/** At the top of the model's page, where its state says whether it loads. @param {string} model */
+export function uploadResult(model) {
+  if (upload.done?.name !== model) return null;
+  const { version, inherited = [] } = upload.done;
+  return h("p", { key: `uploaded ${version}`, role: "status", mount: () => scrollTo(0, 0) }, state("good", t.uploaded(model, version)), inherited.length > 0 && h("small", null, " ", t.inherited(inherited.join(", "))));
 }
 
 /** @param {string} target @param {File[]} dropped */

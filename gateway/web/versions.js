@@ -15,7 +15,7 @@ const LEVELS = { serving: "good", canary: "warn", failed_rollout: "bad" };
 /** @param {string} model */
 export function versions(model) {
   const history = resource(`history ${model}`, EVERY, () => call("models.history", { model }));
-  /** @type {{version: number, state: string, nodes: string[], at_ms?: number}[]} */
+  /** @type {{version: string, state: string, nodes: string[], at_ms?: number}[]} */
   const all = history.data?.versions ?? [];
   if (all.length === 0) return trouble(history.error);
   const current = all.find((one) => one.state === "serving")?.version;

@@ -259,6 +259,7 @@ export default {
   switchRecordingOn: "开启记录",
   recordingHow: "只有设置中列出的模型以及设有 record = true 的工位才会被记录。将以下内容保存为 records.toml，然后推送：",
   unreachable: (names) => `${names} 无响应：缺少在那里记录的零件。`,
+  withoutImage: "未保留图片",
   noImage: "无图片",
   noImageWhy: { not_sent: "没有可检测的图片。", not_sampled: "只保留一部分 OK 图片。", disk_slow: "磁盘太慢。", disk_full: "磁盘已满。", disk_error: "磁盘出错。", too_large: "图片太大。" },
   noPreview: "浏览器无法显示此格式",

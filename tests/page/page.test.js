@@ -405,7 +405,7 @@ test("everything can be reached with the keyboard", async () => {
     const count = () => page.locator("a:visible, button:visible:enabled, input:visible, select:visible, textarea:visible").count();
     const wanted = await count();
     const reached = new Set();
-    for (let presses = 0; presses < 3 * wanted + 10; presses++) {
+    for (let presses = 0; presses < 3 * wanted + 10 && reached.size < wanted; presses++) {
       await page.keyboard.press("Tab");
       const at = await page.evaluate(() => [...document.querySelectorAll("a, button, input, select, textarea")].indexOf(document.activeElement));
       if (at >= 0) reached.add(at);

@@ -103,7 +103,8 @@ test("the gallery holds still until new parts are asked for, and filters them", 
   await button("Show new parts").waitFor();
   await shows("1");
   await button("Show new parts").click();
-  await shows(MARKUP, "3", "2", "1");
+  // The good one has no image, and comes last.
+  await shows(MARKUP, "3", "1", "2");
   await until("the boxes of three trays", async () => (await page.locator("svg.boxes rect").count()) === 17);
   assert.equal(await page.locator("main img").count(), 3, "the images and no other");
   await shot(page, "parts");
