@@ -118,8 +118,8 @@ pub use audit::note_model;
 pub use authority::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_LOGGING, API_KEY_METHODS, API_KEY_PUSH, ApiKeyOrder,
     ApiKeyRow, ApiKeyState, Authority, AuthorityError, Issued, IssuedRow, JoinCertificates, JoinRefusal,
-    Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject, TOKEN_LIFETIME, TOKEN_LIFETIME_MAX,
-    TokenOrder, TokenRow, TokenState,
+    KeyRole, Lifetimes, NAME_BYTES_MAX, RenewRefusal, Revoke, Rotation, Subject, TOKEN_LIFETIME,
+    TOKEN_LIFETIME_MAX, TokenOrder, TokenRow, TokenState,
 };
 pub use clock::{CLOCK_SLACK, Clock};
 pub use credentials::Credentials;

@@ -46,9 +46,11 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (method::JOBS_ENGINE_CONNECT, &[Node, Gateway]),
     (method::BUDGET_BORROW, &[Node, Gateway]),
     (method::MEMBER_STATE, &[Node, Gateway, Admin]),
+    (MEMBER_RESOURCES, &[Node, Gateway, Admin]),
     // Beside admins only the member itself, by a command on its own machine: checked where it is served.
     (method::MEMBER_DRAIN, &[Node, Gateway, Admin]),
     (method::MEMBER_CORDON, &[Node, Gateway, Admin]),
+    (LOGIN_CREATE, &[Node, Gateway, Admin]),
     (method::MEMBER_UNDRAIN, &[Node, Gateway, Admin]),
     // Other members may only list the signed revisions: checked where it is served.
     (method::MEMBER_SETTINGS, &[Node, Gateway, Admin]),
@@ -64,6 +66,8 @@ pub const TABLE: &[(&str, &[Role])] = &[
     (STATIONS_TRIGGER, EVERYBODY),
     // The gateway that passes a request on has checked its caller.
     (STATIONS_FORWARD, &[Node, Gateway]),
+    (RECORDS_FORWARD, &[Node, Gateway]),
+    (RECORDS_QUERY, &[Node, Gateway, Admin]),
     // Signed, and nothing in it is secret: whoever is behind must be able to ask whoever it meets.
     (method::TRUST_GET, EVERYBODY),
     // An admin's certificate lasts a working day and is issued anew by a person.
@@ -85,6 +89,18 @@ pub const STATIONS_TRIGGER: &str = "stations.trigger";
 
 /// Lists or triggers the stations of the member that gets it, and of no other.
 pub const STATIONS_FORWARD: &str = "stations.forward";
+
+/// Searches, reads or corrects the inspection records of the member that gets it, and of no other.
+pub const RECORDS_FORWARD: &str = "records.forward";
+
+/// Searches, reads or corrects the inspection records of the whole cluster.
+pub const RECORDS_QUERY: &str = "records.query";
+
+/// Creates a single-use code for the web UI of the member that gets it.
+pub const LOGIN_CREATE: &str = "login.create";
+
+/// Returns the use of CPU, memory and disk on the member that gets it.
+pub const MEMBER_RESOURCES: &str = "member.resources";
 
 /// Whether there is such a method at all.
 #[must_use]

@@ -23,7 +23,20 @@ impl Authority {
     /// # Errors
     /// The name, a pattern, the time or a limit cannot be used, there are too many keys, or the disk fails.
     pub fn create_key(&self, order: &ApiKeyOrder, now: SystemTime) -> Result<WholeApiKey, AuthorityError> {
-        self.transact(now, |draft| draft.create_key(order))
+        self.transact(now, |draft| draft.create_key(order, None))
+    }
+
+    /// The same for a caller of a gateway, whom the audit log names.
+    ///
+    /// # Errors
+    /// As [`Self::create_key`].
+    pub fn create_key_for(
+        &self,
+        by: &str,
+        order: &ApiKeyOrder,
+        now: SystemTime,
+    ) -> Result<WholeApiKey, AuthorityError> {
+        self.transact(now, |draft| draft.create_key(order, Some(by)))
     }
 
     /// Takes an API key back, for good, or removes one whose time is over. `None` when there is none with this id.
@@ -31,7 +44,15 @@ impl Authority {
     /// # Errors
     /// The disk fails.
     pub fn revoke_key(&self, id: ApiKeyId, now: SystemTime) -> Result<Option<ApiKeyRow>, AuthorityError> {
-        self.transact(now, |draft| draft.revoke_key(id))
+        self.transact(now, |draft| draft.revoke_key(id, None))
+    }
+
+    /// The same for a caller of a gateway, whom the audit log names.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn revoke_key_for(&self, by: &str, id: ApiKeyId, now: SystemTime) -> Result<(), AuthorityError> {
+        self.transact(now, |draft| draft.revoke_key(id, Some(by)).map(drop))
     }
 
     /// The API keys that are known, newest first; behind them those that were taken back within a day.
@@ -44,7 +65,7 @@ impl Authority {
 }
 
 impl Draft<'_> {
-    fn create_key(&mut self, order: &ApiKeyOrder) -> Result<WholeApiKey, AuthorityError> {
+    fn create_key(&mut self, order: &ApiKeyOrder, by: Option<&str>) -> Result<WholeApiKey, AuthorityError> {
         check(order)?;
         self.check_current()?;
         let key = WholeApiKey::random();
@@ -66,12 +87,13 @@ impl Draft<'_> {
             name: Some(order.name.clone()),
             ends: expires,
             trust,
+            from: by.map(str::to_owned),
             ..Line::new(Event::ApiKeyCreated)
         });
         Ok(key)
     }
 
-    fn revoke_key(&mut self, id: ApiKeyId) -> Result<Option<ApiKeyRow>, AuthorityError> {
+    fn revoke_key(&mut self, id: ApiKeyId, by: Option<&str>) -> Result<Option<ApiKeyRow>, AuthorityError> {
         self.check_current()?;
         let Some(row) = self.registry.revoke_key(id, self.now) else { return Ok(None) };
         let trust = Some(self.publish()?);
@@ -79,6 +101,7 @@ impl Draft<'_> {
             key: Some(id.to_string()),
             name: Some(row.name.clone()),
             trust,
+            from: by.map(str::to_owned),
             ..Line::new(Event::ApiKeyRevoked)
         });
         Ok(Some(row))

@@ -115,7 +115,7 @@ pub struct ApiKeyOrder {
 
 /// What an API key can be allowed. Those that a gateway allows together stand for each other: `models.list` and
 /// `models.get`, the three about the cluster, and cordoning a machine and taking that back.
-pub const API_KEY_METHODS: [&str; 17] = [
+pub const API_KEY_METHODS: [&str; 21] = [
     method::INFER,
     method::MODELS_LIST,
     method::MODELS_GET,
@@ -133,7 +133,45 @@ pub const API_KEY_METHODS: [&str; 17] = [
     gateway_method::REQUESTS_GET,
     method::UPSTREAMS_CHECK,
     API_KEY_PUSH,
+    gateway_method::RECORDS,
+    gateway_method::RECORDS_CORRECT,
+    gateway_method::KEYS_MANAGE,
+    gateway_method::JOBS_ALL,
 ];
+
+/// A usual set of methods for an API key. The key holds the methods, not the role.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum KeyRole {
+    /// Runs models, and sees which there are.
+    #[default]
+    Client,
+    /// Uses the web UI. It neither admits a machine nor shuts one down.
+    Operator,
+}
+
+impl KeyRole {
+    /// The methods of a key in this role.
+    #[must_use]
+    pub fn methods(self) -> Vec<String> {
+        let methods: &[&str] = match self {
+            Self::Client => &[method::INFER, method::MODELS_LIST, method::MODELS_GET],
+            Self::Operator => &[
+                method::INFER,
+                "models.*",
+                "cluster.*",
+                method::MEMBER_CORDON,
+                gateway_method::REQUESTS_GET,
+                API_KEY_PUSH,
+                gateway_method::RECORDS,
+                gateway_method::RECORDS_CORRECT,
+                gateway_method::KEYS_MANAGE,
+                gateway_method::JOBS_ALL,
+            ],
+        };
+        methods.iter().map(|method| (*method).to_owned()).collect()
+    }
+}
 
 /// One of [`API_KEY_METHODS`] that is no call between members: to see and change what a gateway logs.
 pub const API_KEY_LOGGING: &str = "logging";

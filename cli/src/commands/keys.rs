@@ -9,9 +9,9 @@ use std::{
 use clap::{Args, Subcommand};
 use lineside_certs::{
     API_KEY_LIFETIME, API_KEY_LIFETIME_MAX, API_KEY_MARK, API_KEY_METHODS, ApiKeyId, ApiKeyOrder, ApiKeyRow,
-    ApiKeyState, WholeApiKey,
+    ApiKeyState, KeyRole, WholeApiKey,
 };
-use lineside_wire::{API_KEY_LOCAL_ONLY, allows_method, method};
+use lineside_wire::{API_KEY_LOCAL_ONLY, allows_method};
 use serde::Serialize;
 
 use super::{
@@ -25,9 +25,6 @@ use crate::{
 };
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-
-/// What a key may do when nobody says: run models, and see which there are.
-const METHODS: [&str; 3] = [method::INFER, method::MODELS_LIST, method::MODELS_GET];
 
 /// `lineside keys …`.
 #[derive(Debug, Subcommand)]
@@ -55,6 +52,9 @@ pub(crate) struct CreateArgs {
     /// models.get]
     #[arg(long, value_name = "METHOD", value_parser = known_method)]
     method: Vec<String>,
+    /// A usual set of methods: client runs models, operator uses the web UI [default: client]
+    #[arg(long, value_name = "ROLE", value_parser = role, conflicts_with = "method")]
+    role: Option<KeyRole>,
     /// When it expires: 12h, 90d or never [default: 365d]
     #[arg(long, value_name = "TIME", value_parser = lifetime)]
     expires: Option<Lifetime>,
@@ -152,14 +152,12 @@ impl CreateArgs {
 
     fn create(self) -> Result<(NewKey, LocalAuthority), Failure> {
         let what = "cannot create an API key";
-        let or = |given: Vec<String>, default: &[&str]| {
-            if given.is_empty() { default.iter().map(|text| (*text).to_owned()).collect() } else { given }
-        };
-        let methods = or(self.method, &METHODS);
+        let or = |given: Vec<String>, default| if given.is_empty() { default } else { given };
+        let methods = or(self.method, self.role.unwrap_or_default().methods());
         let restriction = self.local_only.then(|| API_KEY_LOCAL_ONLY.to_owned());
         let order = ApiKeyOrder {
             name: self.name,
-            models: or(self.model, &["*"]),
+            models: or(self.model, vec!["*".to_owned()]),
             methods: methods.iter().cloned().chain(restriction).collect(),
             lifetime: self.expires.unwrap_or(Lifetime(Some(API_KEY_LIFETIME))).0,
             rate: self.rate.map(NonZeroU32::get),
@@ -365,6 +363,14 @@ fn known_method(text: &str) -> Result<String, String> {
     }
 }
 
+fn role(text: &str) -> Result<KeyRole, &'static str> {
+    match text {
+        "client" => Ok(KeyRole::Client),
+        "operator" => Ok(KeyRole::Operator),
+        _ => Err("expected client or operator"),
+    }
+}
+
 fn lifetime(text: &str) -> Result<Lifetime, String> {
     if text == "never" {
         return Ok(Lifetime(None));
@@ -403,6 +409,7 @@ mod tests {
             name: name.to_owned(),
             model: Vec::new(),
             method: Vec::new(),
+            role: None,
             expires: None,
             rate: None,
             burst: None,
@@ -454,7 +461,7 @@ mod tests {
             [(serde_json::to_value(&created).unwrap(), true), (listed(0), true), (listed(1), false)]
         {
             assert_eq!(json["local_only"], local_only);
-            assert_eq!(json["methods"], serde_json::json!(METHODS));
+            assert_eq!(json["methods"], serde_json::json!(["infer", "models.list", "models.get"]));
         }
         let text = table(&rows, seconds(ca.now)).to_string();
         assert!(

@@ -14,3 +14,12 @@ pub const PREDICT: &str = "predict";
 pub const EMBED: &str = "embed";
 /// Sorts documents by their relevance to a query.
 pub const RERANK: &str = "rerank";
+
+/// A right of API keys: to read inspection records and their images.
+pub const RECORDS: &str = "records";
+/// A right of API keys, and its method: to mark a verdict as wrong.
+pub const RECORDS_CORRECT: &str = "records.correct";
+/// A right of API keys: to list, create and revoke keys within its own rights.
+pub const KEYS_MANAGE: &str = "keys.manage";
+/// A right of API keys: to see, cancel and retry the jobs of all callers.
+pub const JOBS_ALL: &str = "jobs.all";

@@ -2,18 +2,21 @@
 //!
 //! A caller is the certificate that it shows (QUIC, HTTPS), else the API key that it sends, else its address.
 
+mod delegation;
 mod login;
 mod owner;
+mod permission;
 mod ring;
 mod scope;
+mod sessions;
 
 use std::{fmt, net::IpAddr, sync::Arc, time::SystemTime};
 
 use http::{HeaderMap, StatusCode, header};
-use lineside_certs::{API_KEY_LOGGING, API_KEY_MARK, API_KEY_PUSH, ApiKeyId, PeerIdentity, roles};
+use lineside_certs::{API_KEY_MARK, ApiKeyId, PeerIdentity, roles};
 use lineside_client::Policy;
 use lineside_jobs::Owner;
-use lineside_wire::{ApiKey, Fault, FaultCode, Role, gateway_method, method};
+use lineside_wire::{ApiKey, Fault, FaultCode, Role, method};
 
 use crate::{
     config::{KeysMode, ModelControl},
@@ -25,8 +28,13 @@ use crate::{
     routing::Egress,
     shared::Shared,
 };
-pub use login::LOGIN_LIFETIME;
+pub use delegation::{Delegation, KeyRequest};
+pub(crate) use login::Logins;
+pub use login::{LOGIN_LIFETIME, LoginCode, LoginParams, Session};
+use permission::OFFERED;
+pub use permission::Permission;
 pub(crate) use ring::KeyRing;
+pub use sessions::{CODE_LIFETIME, SESSION_LIFETIME};
 
 /// How `Authorization` carries a key.
 const BEARER: &str = "bearer ";
@@ -36,37 +44,6 @@ const KEY_PROTOCOL: &[u8] = b"lineside-key.";
 
 /// Name of the refusal of whoever shows no key, or none that is valid.
 const UNAUTHENTICATED: &str = "UNAUTHENTICATED";
-
-/// What can be asked of the gateway, as far as it can be allowed or not. The names are those of the methods.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Permission {
-    /// `infer`: run a model, in whatever form.
-    Infer,
-    /// `models.list`, `models.get`: see the models.
-    Models,
-    /// `models.statistics`.
-    Statistics,
-    /// `models.load`.
-    Load,
-    /// `models.unload`.
-    Unload,
-    /// `repository.push`: bring models into the cluster.
-    Push,
-    /// `cluster.members`, `cluster.status`, `cluster.watch`.
-    Cluster,
-    /// `logging`: change what the gateway logs.
-    Logging,
-    /// `member.cordon`, `member.undrain`: whether a machine takes work.
-    Cordon,
-    /// `member.drain`: end a machine's process.
-    Drain,
-    /// `tokens.create`: let another machine in.
-    Invite,
-    /// `requests.get`: see what others sent.
-    Pictures,
-    /// `upstreams.check`: send test requests, which spend budget.
-    CheckUpstreams,
-}
 
 /// Who asks.
 #[derive(Clone, Debug)]
@@ -130,73 +107,6 @@ impl fmt::Display for Caller {
         }
     }
 }
-
-impl Permission {
-    /// The methods that go by it. Whoever may call one of them may call all.
-    pub const fn methods(self) -> &'static [&'static str] {
-        match self {
-            Self::Infer => &[method::INFER],
-            Self::Models => &[method::MODELS_LIST, method::MODELS_GET],
-            Self::Statistics => &[method::MODELS_STATISTICS],
-            Self::Load => &[method::MODELS_LOAD],
-            Self::Unload => &[method::MODELS_UNLOAD],
-            Self::Push => &[API_KEY_PUSH],
-            Self::Cluster => &[method::CLUSTER_MEMBERS, method::CLUSTER_STATUS, method::CLUSTER_WATCH],
-            Self::Logging => &[API_KEY_LOGGING],
-            Self::Cordon => &[method::MEMBER_CORDON, method::MEMBER_UNDRAIN],
-            Self::Drain => &[method::MEMBER_DRAIN],
-            Self::Invite => &[gateway_method::TOKENS_CREATE],
-            Self::Pictures => &[gateway_method::REQUESTS_GET],
-            Self::CheckUpstreams => &[method::UPSTREAMS_CHECK],
-        }
-    }
-
-    /// Its name in messages.
-    const fn name(self) -> &'static str {
-        self.methods()[0]
-    }
-
-    /// Whether it changes what others get.
-    const fn changes(self) -> bool {
-        match self {
-            Self::Load | Self::Unload | Self::Push | Self::Logging => true,
-            Self::Infer
-            | Self::Models
-            | Self::Statistics
-            | Self::Cluster
-            | Self::Cordon
-            | Self::Drain
-            | Self::Invite
-            | Self::Pictures
-            | Self::CheckUpstreams => false,
-        }
-    }
-
-    /// Whether it is an operator's: nobody has it whose key does not name it, whatever the settings open to others.
-    const fn is_operators(self) -> bool {
-        match self {
-            Self::Cordon | Self::Drain | Self::Invite | Self::Pictures | Self::CheckUpstreams => true,
-            Self::Infer
-            | Self::Models
-            | Self::Statistics
-            | Self::Load
-            | Self::Unload
-            | Self::Push
-            | Self::Cluster
-            | Self::Logging => false,
-        }
-    }
-}
-
-/// What the page offers only to those who may.
-const OFFERED: [Permission; 6] = [
-    Permission::Load,
-    Permission::Unload,
-    Permission::Cordon,
-    Permission::Drain,
-    Permission::Invite,
-    Permission::Pictures,
-];
 
 impl Shared {
     /// Who sends a request with this head.
@@ -293,6 +203,12 @@ impl Shared {
         allowed.flat_map(Permission::methods).copied().collect()
     }
 
+    /// All rights of a caller, by the names of their methods.
+    pub fn rights_of(&self, caller: &Caller) -> Vec<&'static str> {
+        let allowed = Permission::ALL.into_iter().filter(|permission| self.allows(caller, *permission, None));
+        allowed.flat_map(Permission::methods).copied().collect()
+    }
+
     /// Whether the key that a caller came with is valid still: a WebSocket or a stream can outlive it.
     pub(crate) fn is_valid(&self, caller: &Caller) -> bool {
         match &caller.who {
@@ -304,8 +220,7 @@ impl Shared {
     /// The key with this id, if it is valid now.
     pub fn key_of(&self, id: [u8; 8]) -> Option<Arc<ApiKey>> {
         let now = seconds(self.clock.now());
-        let login = || self.login.get().filter(|login| *login.id == id && !login.is_over(now)).cloned();
-        self.keys.load().get(id, now).or_else(login)
+        self.keys.load().get(id, now).or_else(|| self.login.get(id, now))
     }
 
     fn judge(&self, caller: &Caller, permission: Permission, model: Option<&str>) -> Result<(), Fault> {
@@ -336,6 +251,10 @@ impl Shared {
                  is valid"
                     .to_owned(),
             ),
+            // Jobs are not listed by model, so the scope could not be applied.
+            Who::Key(_) if permission == Permission::AllJobs && caller.is_scoped() => {
+                denied(format!("{} is not for a key that is limited to some models", permission.name()))
+            }
             Who::Key(key) => key_may(key, permission, model),
             Who::Certificate(_) if control == ModelControl::Open && !permission.is_operators() => Ok(()),
             Who::Certificate(peer) => role_may(peer.role, permission),
@@ -346,15 +265,23 @@ impl Shared {
     /// valid is let in from an address that has tried too many others: machines behind one router do not shut each other
     /// out.
     fn not_valid(&self, address: IpAddr) -> Rejection {
-        self.metrics.refused(Reason::KeyNotValid);
-        if let Err(limited) = self.failed_keys.charge(ClientKey::Address(machine_at(address)), 1) {
-            self.metrics.limited(limited.limit);
-            return limited.spread(rand::random()).into();
+        if let Err(limited) = self.count_guess(address) {
+            return limited;
         }
         let text = "the API key is not valid here: it is not known, was revoked, or has expired; on the CA \
                     host, `lineside keys list` shows the keys, and `lineside keys create --name NAME` makes \
                     one";
         Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text)
+    }
+
+    /// Counts a key or login code that is not valid, and fails once the address has shown too many.
+    fn count_guess(&self, address: IpAddr) -> Result<(), Rejection> {
+        self.metrics.refused(Reason::KeyNotValid);
+        let charged = self.failed_keys.charge(ClientKey::Address(machine_at(address)), 1);
+        charged.map(drop).map_err(|limited| {
+            self.metrics.limited(limited.limit);
+            limited.spread(rand::random()).into()
+        })
     }
 }
 
@@ -419,7 +346,10 @@ fn role_may(role: Role, permission: Permission) -> Result<(), Fault> {
         | Permission::Cordon
         | Permission::Drain
         | Permission::Invite
-        | Permission::Pictures => role == Role::Admin,
+        | Permission::Pictures
+        | Permission::Keys => role == Role::Admin,
+        // A member has records and jobs on its disk.
+        Permission::Records | Permission::Correct | Permission::AllJobs => role != Role::Client,
         Permission::Push => roles::may(role, method::MODELS_OFFER),
         other => other.methods().iter().any(|method| roles::may(role, method)),
     };

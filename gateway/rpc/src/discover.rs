@@ -1,5 +1,6 @@
 //! What the gateway says of its methods: an OpenRPC document, made out of the table of methods and the table of faults.
 
+mod manage;
 mod schemas;
 mod stations;
 
@@ -8,7 +9,7 @@ use std::sync::LazyLock;
 use lineside_wire::FaultCode;
 use serde_json::{Map, Value, json};
 
-use crate::methods::table::{Param, Row, TABLE, Wire};
+use crate::methods::table::{Param, Row, Wire, rows};
 pub use stations::station_schemas;
 
 /// The version of OpenRPC that the document is written in.
@@ -21,7 +22,7 @@ pub fn document() -> &'static str {
 }
 
 fn made() -> Value {
-    let methods: Vec<_> = TABLE.iter().map(method).collect();
+    let methods: Vec<_> = rows().map(method).collect();
     let errors: Map<_, _> =
         FaultCode::ALL.iter().map(|code| (code.name().to_owned(), error(*code))).collect();
     json!({
@@ -112,7 +113,7 @@ mod tests {
         let document = made();
         let names: Vec<_> = document["methods"].as_array().expect("methods").iter().collect();
         let names: Vec<_> = names.iter().map(|method| method["name"].as_str().expect("a name")).collect();
-        assert_eq!(names, TABLE.iter().map(|row| row.name).collect::<Vec<_>>());
+        assert_eq!(names, rows().map(|row| row.name).collect::<Vec<_>>());
 
         let mut found = BTreeSet::new();
         references(&document, &mut found);

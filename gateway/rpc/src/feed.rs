@@ -1,6 +1,7 @@
 //! What all open pages are told: made once a second, while somebody looks, and not once for each of them.
 
 mod activity;
+mod machines;
 mod scope;
 
 use std::{
@@ -24,7 +25,10 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use self::activity::{Activity, TICK};
+use self::{
+    activity::{Activity, TICK},
+    machines::Machines,
+};
 use crate::services::{Services, Shard};
 
 /// How often pages are told, unless something happened.
@@ -36,7 +40,7 @@ const EVERY_MIN: Duration = Duration::from_millis(250);
 /// What one page is sent in a second at most, in bytes: a large cluster is told less often.
 const BYTES_PER_SECOND: usize = 256 << 10;
 
-/// How often other gateways are asked what they did.
+/// How often other gateways are asked what they did, and machines how loaded they are.
 const OTHERS_EVERY: Duration = Duration::from_secs(2);
 
 /// How long they may take.
@@ -51,6 +55,7 @@ pub struct Feed {
     others_wanted: Notify,
     activity: Mutex<Activity>,
     others: Mutex<ActivityResult>,
+    machines: Mutex<Machines>,
 }
 
 /// The cluster at one moment.
@@ -69,6 +74,7 @@ pub(crate) struct Snapshot {
     all_models: Part,
     all_activity: Part,
     all_upstreams: Part,
+    machines: Part,
 }
 
 /// A part of the news as JSON, and what tells it from the one before.
@@ -86,6 +92,7 @@ pub(crate) struct SentParts {
     models: u64,
     activity: u64,
     upstreams: u64,
+    machines: u64,
     requests: u64,
     jobs: u64,
 }
@@ -110,6 +117,9 @@ pub(crate) struct News {
     /// This gateway's upstreams and routes, as in `upstreams.list`.
     #[serde(skip_serializing_if = "Option::is_none")]
     upstreams: Option<Box<RawValue>>,
+    /// The CPU, memory, disk and share of the work of each member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    machines: Option<Box<RawValue>>,
     /// Another number whenever `requests.list` has something new.
     #[serde(skip_serializing_if = "Option::is_none")]
     requests: Option<u64>,
@@ -136,7 +146,8 @@ impl Feed {
 pub(crate) fn own_activity(services: &Services) -> ActivityResult {
     let activity = services.feed.activity.lock().unwrap_or_else(PoisonError::into_inner);
     let models = activity.show(services.shared.metrics.totals(), Instant::now());
-    ActivityResult { models, jobs: services.jobs().map_or(0, |jobs| jobs.changes()) }
+    let parts = services.shared.metrics.quality.recent(Instant::now());
+    ActivityResult { models, jobs: services.jobs().map_or(0, |jobs| jobs.changes()), parts }
 }
 
 fn all_activity(services: &Services) -> ActivityResult {
@@ -203,7 +214,13 @@ async fn ask_others(shard: &Shard) {
         if !feed.is_watched() {
             feed.others_wanted.notified().await;
         }
-        let others = shard.cluster.activity(Instant::now() + OTHERS_WITHIN).await;
+        let asked_at = Instant::now();
+        let readings = async {
+            let Some(management) = shard.cluster.management() else { return };
+            let readings = management.readings(asked_at + OTHERS_WITHIN).await;
+            feed.machines.lock().unwrap_or_else(PoisonError::into_inner).add(readings, asked_at);
+        };
+        let (others, ()) = tokio::join!(shard.cluster.activity(asked_at + OTHERS_WITHIN), readings);
         *feed.others.lock().unwrap_or_else(PoisonError::into_inner) = others;
         sleep(OTHERS_EVERY).await;
     }
@@ -233,7 +250,10 @@ impl Snapshot {
         let diagnostics = cluster.diagnostics(list.clone(), at / 1000);
         let list = short_members(list);
         let upstreams = UpstreamReport::of(shard);
+        let machines = &shard.services.feed.machines;
+        let machines = machines.lock().unwrap_or_else(PoisonError::into_inner).show(Instant::now());
         Self {
+            machines: Part::new(&machines),
             at,
             all_members: members(list.clone()),
             members: list,
@@ -272,6 +292,7 @@ impl Snapshot {
             let models: Vec<_> = self.models.iter().filter(|model| sees(model)).collect();
             let mut activity = self.activity.clone();
             activity.models.retain(|one| caller.sees_model(one.name.as_str()));
+            activity.parts.retain(|one| caller.sees_model(one.model.as_str()));
             (Part::new(&models).unless(&mut told.models), Part::new(&activity).unless(&mut told.activity))
         };
         let sees_cluster = allows(Permission::Cluster, None);
@@ -298,6 +319,7 @@ impl Snapshot {
             models,
             activity,
             upstreams: sees_cluster.then(|| self.upstreams(caller, &mut told.upstreams)).flatten(),
+            machines: sees_cluster.then(|| self.machines.unless(&mut told.machines)).flatten(),
             requests: is_other(self.requests, &mut told.requests),
             jobs: is_other(self.activity.jobs, &mut told.jobs),
         }
@@ -364,6 +386,7 @@ mod tests {
             all_members: super::members(members.clone()),
             members,
             all_diagnostics: Part::new(&[0; 0]),
+            machines: Part::new(&[0; 0]),
             diagnostics: Vec::new(),
             requests: 7,
             all_models: Part::new(&models),

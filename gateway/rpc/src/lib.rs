@@ -1,13 +1,15 @@
 //! JSON-RPC in the gateway: one table of [`methods`] over HTTP, WebSocket ([`socket`]) and QUIC ([`quic`]).
 //!
 //! [`jsonrpc`] is the pure envelope, and `discover` describes the methods. The web UI is a client of them: [`feed`] builds
-//! its updates. [`services`] joins the core with what lies above it, the jobs, the [`stations`] and that feed.
+//! its updates, and [`manage`] has an operator's methods.
+//! [`services`] joins the core with what lies above it, the jobs, the [`stations`] and that feed.
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 
 pub mod discover;
 pub mod feed;
 pub mod jsonrpc;
+pub mod manage;
 pub mod methods;
 pub mod quic;
 pub mod services;

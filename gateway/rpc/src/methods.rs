@@ -34,6 +34,7 @@ use tokio::time::Instant;
 
 use crate::{
     feed,
+    manage::ManageCall,
     services::Shard,
     stations::{self, StationList, TriggerParams},
 };
@@ -95,6 +96,8 @@ pub enum Work {
     CheckUpstreams(CheckParams),
     ListStations,
     TriggerStation(TriggerParams),
+    Manage(Box<ManageCall>),
+    Records(Box<lineside_gateway_records::Call>),
 }
 
 /// A result, in the form that it has on every wire.
@@ -114,6 +117,8 @@ pub enum RpcResult {
     Checks(CheckResult),
     Stations(StationList),
     Inspection(serde_json::Value),
+    /// Made for its caller.
+    Scoped(serde_json::Value),
     Requests(RequestsResult),
     Kept(KeptRequest),
     Invitation(Invitation),
@@ -168,7 +173,10 @@ impl RpcResult {
         match &mut self {
             Self::Models(list) => list.models.retain(|model| sees(Permission::Models, &model.name)),
             Self::Statistics(list) => list.models.retain(|model| sees(Permission::Statistics, &model.name)),
-            Self::Activity(list) => list.models.retain(|model| sees(Permission::Statistics, &model.name)),
+            Self::Activity(list) => {
+                list.models.retain(|model| sees(Permission::Statistics, &model.name));
+                list.parts.retain(|counts| sees(Permission::Statistics, &counts.model));
+            }
             Self::Requests(lists) => {
                 let sees_all = shared.allows(caller, Permission::Pictures, None);
                 for list in [&mut lists.requests, &mut lists.errors] {
@@ -187,7 +195,7 @@ impl RpcResult {
             // The caller may know of all models.
             Self::Upstreams(_) | Self::Checks(_) => {}
             // Made for this caller.
-            Self::Stations(_) | Self::Inspection(_) => {}
+            Self::Stations(_) | Self::Inspection(_) | Self::Scoped(_) => {}
             // Of one model, which was checked when the call was read, or without any model's name.
             Self::Model(_)
             | Self::Status(_)
@@ -264,6 +272,16 @@ pub fn read(shared: &Shared, caller: &Caller, row: &Row, params: &impl Params) -
             let Invite { role, name } = params.read()?;
             (RpcCall::Work(Work::Invite(role.unwrap_or(Role::Node), name)), None)
         }
+        Method::Records(method) => {
+            may(shared, caller, row, None)?;
+            return Ok(RpcCall::Work(Work::Records(Box::new(method.read(params)?))));
+        }
+        Method::Manage(method) => {
+            may(shared, caller, row, None)?;
+            let call = method.read(params)?;
+            let model = call.model().cloned();
+            (RpcCall::Work(Work::Manage(Box::new(call))), model)
+        }
         Method::Discover => (RpcCall::Discover, None),
     };
     may(shared, caller, row, model.as_ref().map(|model| model.as_str()))?;
@@ -325,6 +343,10 @@ pub async fn work(shard: &Shard, caller: &Caller, work: Work, deadline: Instant)
             upstreams::check(gateway, params, deadline).await.map(RpcResult::Checks)
         }
         Work::ListStations => Ok(RpcResult::Stations(stations::list(shard, caller, deadline).await)),
+        Work::Records(call) => {
+            Box::pin(shard.record_service(caller).call(*call, deadline)).await.map(RpcResult::Scoped)
+        }
+        Work::Manage(call) => Box::pin(call.run(shard, caller, deadline)).await.map(RpcResult::Scoped),
         Work::TriggerStation(params) => {
             stations::trigger(shard, caller, params).await.map(RpcResult::Inspection)
         }
@@ -336,12 +358,14 @@ impl Work {
     pub fn deadline(&self, shared: &Shared, arrived: Instant, timeout: Option<Duration>) -> Instant {
         match self {
             Self::Change(..) => shared.change_deadline(arrived, timeout),
+            Self::Manage(call) => call.deadline(shared, arrived, timeout),
             Self::CheckUpstreams(_) => shared.deadline(arrived, shorter(timeout, Some(CHECK_TIMEOUT))),
             Self::ModelsGet(_)
             | Self::Statistics(_)
             | Self::Order(..)
             | Self::Invite(..)
             | Self::ListStations
+            | Self::Records(_)
             | Self::TriggerStation(_) => shared.deadline(arrived, timeout),
         }
     }

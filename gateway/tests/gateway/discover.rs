@@ -1,11 +1,13 @@
 //! `rpc.discover`: the document says what there is, and what there is is as the document says.
 
+use lineside_wire::{ModelState, testing};
 use serde_json::{Value, json};
 
 use crate::{
     gate::Gate,
     jobs,
     line::PRESS,
+    manage::{KEY, MadeUp, RECORD},
     socket::{Socket, Words},
     tasks,
 };
@@ -57,6 +59,19 @@ pub(crate) fn calls() -> Vec<(&'static str, Value)> {
         ("tokens.create", json!({"role": "gateway", "name": "hall"})),
         ("health", json!({})),
         ("rpc.discover", json!({})),
+        ("records.search", json!({"verdict": ["nok"], "limit": 5})),
+        ("records.get", json!({"id": RECORD})),
+        ("records.series", json!({})),
+        ("records.correct", json!({"id": RECORD, "verdict": "ok"})),
+        ("gateways.list", json!({})),
+        ("models.history", json!({"model": "add"})),
+        ("models.rollback", json!({"model": "add", "to": "1"})),
+        ("samples.install", json!({})),
+        ("keys.list", json!({})),
+        ("keys.create", json!({"name": "camera", "methods": ["infer"], "expires_in_s": 60})),
+        ("keys.revoke", json!({"id": KEY})),
+        ("auth.whoami", json!({})),
+        ("auth.logout", json!({})),
     ]
 }
 
@@ -105,6 +120,10 @@ async fn every_method_of_the_document_is_served_and_takes_and_gives_what_it_says
     gate.line.further.lock().unwrap().push(crate::language::talk());
     let _home = jobs::take_without_running(&gate);
     let _press = crate::stations::Press::at(&gate);
+    let _records = MadeUp("add").records_at(&gate);
+    // The made-up cluster never loads what is pushed.
+    let samples = ["surface-defects", "part-finder", "tray-inspection"];
+    gate.line.further.lock().unwrap().extend(samples.map(|name| testing::model(name, ModelState::Ready)));
     // Who started the gateway may do all of it.
     let login = gate.shared.make_login().to_string();
     let own = [("X-Api-Key", login.as_str())];

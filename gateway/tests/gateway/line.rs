@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use lineside_client::{CallError, InferCall, InferReply, TextCall, TextStream};
 use lineside_gateway::{
     Administration, Change, InferenceBackend, Invitation, JobBackend, LogControl, Membership, ModelRegistry,
-    ModelUpload, Order, PushOptions, PushedModel, Telemetry,
+    ModelUpload, Order, PushOptions, PushedModel, Telemetry, management::Management,
 };
 use lineside_wire::{
     BatchStatistics, BatchingInfo, CallContext, ChangeParams, ChangeResult, ClusterId, ClusterStatus,
@@ -27,7 +27,7 @@ use tokio::{
     time::Instant,
 };
 
-use crate::tasks;
+use crate::{manage::MadeUp, tasks};
 
 pub(crate) const PRESS: NodeId = NodeId::from_bytes([0xa1; 16]);
 pub(crate) const WELD: NodeId = NodeId::from_bytes([0xb2; 16]);
@@ -453,6 +453,10 @@ impl Administration for Line {
     fn invite(&self, role: Role, _name: Option<String>) -> BoxFuture<'_, Result<Invitation, Fault>> {
         let line = format!("lineside up --join {role}");
         Box::pin(async { Ok(Invitation { line, id: "1a".to_owned(), expires: 1_800_000_000 }) })
+    }
+
+    fn management(&self) -> Option<&dyn Management> {
+        Some(&MadeUp("add"))
     }
 
     fn log(&self) -> Option<Arc<dyn LogControl>> {

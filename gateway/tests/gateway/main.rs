@@ -20,6 +20,7 @@ mod language;
 mod lifecycle;
 mod limits;
 mod line;
+mod manage;
 mod mesh;
 mod oip;
 mod oip_wrong;

@@ -13,6 +13,7 @@ use crate::{
     gate::{Gate, config},
     jobs,
     line::Log,
+    manage::{MadeUp, RECORD},
     schema::mismatch,
     tasks,
 };
@@ -93,6 +94,9 @@ struct Operation<'a> {
     /// The ids of a file and of a batch.
     file: String,
     batch: String,
+    /// The header with a key, where one is needed, and a login code.
+    key: String,
+    code: String,
 }
 
 impl Operation<'_> {
@@ -108,6 +112,8 @@ impl Operation<'_> {
                     job: String::new(),
                     file: String::new(),
                     batch: String::new(),
+                    key: String::new(),
+                    code: String::new(),
                 });
             }
         }
@@ -138,6 +144,7 @@ impl Operation<'_> {
                 (_, Value::Null) if self.path == "/v1/batches" => {
                     format!(r#"{{"input_file_id":"{}","endpoint":"/v2/models/add/infer"}}"#, self.file).into()
                 }
+                _ if self.path == "/v1/login" => format!(r#"{{"code":"{}"}}"#, self.code).into(),
                 (_, Value::Null) if media == "application/json" => b"{}".to_vec(),
                 (_, Value::Null) => JPEG.to_vec(),
                 // The made-up line has a model of another name.
@@ -155,13 +162,15 @@ impl Operation<'_> {
         let path = path
             .replace("{region}", "parts")
             .replace("{station}", "press")
+            .replace("{record}", RECORD)
             .replace("{file}", "main.js")
             .replace("{model}", model)
             .replace("{version}", "1")
             .replace("{repository}", "main");
-        let verb = &self.verb;
+        let Self { verb, key, .. } = self;
         let length = body.len();
-        let head = format!("{verb} {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n{headers}\r\n");
+        let head =
+            format!("{verb} {path} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n{key}{headers}\r\n");
         caller.write([head.as_bytes(), body].concat()).await;
         caller.reply().await
     }
@@ -205,6 +214,8 @@ async fn every_route_answers_as_the_document_says() {
     let document = gate.caller().await.get("/openapi.json").await.json();
     let _home = jobs::take_without_running(&gate);
     let _press = crate::stations::Press::at(&gate);
+    let _records = MadeUp("add").records_at(&gate);
+    let login = gate.shared.make_login();
     let mut operations = Operation::all(&document);
     assert!(40 < operations.len(), "{}", operations.len());
     let mut wrong = Vec::new();
@@ -225,6 +236,10 @@ async fn every_route_answers_as_the_document_says() {
             // They go on until it has ended.
             gate.caller().await.post(&format!("{}/cancel", operation.job), "").await;
         }
+        if operation.path.starts_with("/v1/records") {
+            operation.key = format!("X-Api-Key: {login}\r\n");
+        }
+        operation.code = gate.shared.make_login_code("anna".to_owned(), gate.address).code;
         let usual = if operation.path.ends_with("/predict") { "surface" } else { "add" };
         let mut asked = Vec::new();
         for (media, body) in operation.bodies() {

@@ -24,6 +24,9 @@ const FOR_EVERYBODY: [&str; 8] =
 const FOR_EVERY_KEY: [(&str, &str); 4] =
     [("get", "v2"), ("get", "v2/logging"), ("post", "rpc"), ("get", "rpc/ws")];
 
+/// Takes a code in place of a key.
+const LOGIN: &str = "/v1/login";
+
 fn is_for_everybody(path: &str) -> bool {
     let path = path.trim_start_matches('/');
     let short = path.strip_suffix('z').unwrap_or(path);
@@ -79,7 +82,7 @@ async fn no_path_is_open_to_a_key_that_does_not_allow_it() {
     let mut refused = 0;
     for (verb, path) in operations(&gate).await {
         let named = path.trim_start_matches('/');
-        if is_for_everybody(&path) || FOR_EVERY_KEY.contains(&(verb.as_str(), named)) {
+        if is_for_everybody(&path) || path == LOGIN || FOR_EVERY_KEY.contains(&(verb.as_str(), named)) {
             continue;
         }
         let key = if named == "v2/logging" { &infer } else { &logging };
@@ -102,6 +105,8 @@ async fn where_keys_are_required_nothing_is_told_without_one_but_health_and_how_
         let reply = ask(&gate, &verb, &path, None).await;
         if is_for_everybody(&path) {
             assert_eq!(reply.status, 200, "{verb} {path}: {}", reply.text());
+        } else if path == LOGIN {
+            assert_eq!(reply.status, 400, "{}", reply.text());
         } else {
             assert_eq!(reply.status, 401, "{verb} {path}: {}", reply.text());
         }
@@ -132,7 +137,8 @@ async fn no_method_is_open_to_a_key_that_does_not_allow_it_however_it_comes() {
     let header = [("X-Api-Key", key.as_str())];
     let together = caller.post_with("/rpc", &header, json!(batch).to_string()).await.json();
     for (at, (method, params)) in calls.iter().enumerate() {
-        let for_everybody = ["health", "rpc.discover", "gateway.watch"].contains(method);
+        let for_everybody =
+            ["health", "rpc.discover", "gateway.watch", "auth.whoami", "auth.logout"].contains(method);
         let alone = call((at, &(*method, params.clone())));
         let alone = caller.post_with("/rpc", &header, alone.to_string()).await.json();
         let in_batch = together.as_array().unwrap().iter().find(|answer| answer["id"] == at).unwrap();

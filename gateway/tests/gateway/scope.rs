@@ -10,7 +10,7 @@ use lineside_certs::ApiKeyOrder;
 use lineside_client::{CallError, InferCall, InferReply, TextCall, TextStream};
 use lineside_gateway::{
     Administration, Change, GatewayConfig, GatewayError, GatewayServer, InferenceBackend, JobBackend,
-    Membership, ModelRegistry, Services, Shared, Telemetry,
+    Membership, ModelRegistry, Services, Shared, Telemetry, management::Management,
 };
 use lineside_wire::{
     ChangeParams, ChangeResult, ClusterStatus, Diagnostic, Fault, MembersResult, ModelInfo, ModelParams,
@@ -27,6 +27,7 @@ use crate::{
     keys::Office,
     language::talk,
     line::Line,
+    manage::{MadeUp, RECORD},
     socket::{Socket, Words},
     tasks,
 };
@@ -132,7 +133,11 @@ impl Membership for NamingCluster {
 
 impl Telemetry for NamingCluster {}
 
-impl Administration for NamingCluster {}
+impl Administration for NamingCluster {
+    fn management(&self) -> Option<&dyn Management> {
+        Some(&MadeUp(FOREIGN))
+    }
+}
 
 impl JobBackend for NamingCluster {}
 
@@ -146,6 +151,7 @@ struct TestGateway {
     foreign_job: String,
     _serving: JoinSet<Result<(), GatewayError>>,
     _jobs: tempfile::TempDir,
+    _records: Arc<MadeUp>,
 }
 
 impl TestGateway {
@@ -175,9 +181,11 @@ impl TestGateway {
         serving.spawn(server.serve(gate.shutdown.clone()));
         let jobs = jobs::take_without_running(&gate);
 
+        let records = MadeUp(FOREIGN).records_at(&gate);
+
         let office = Office::new();
         let methods = "* repository.push requests.get member.cordon member.undrain member.drain tokens.create \
-                       upstreams.check";
+                       upstreams.check records records.correct keys.manage jobs.all";
         let key = |name, models: &[&str]| {
             let models = models.iter().map(ToString::to_string).collect();
             let methods = methods.split(' ').map(str::to_owned).collect();
@@ -196,7 +204,16 @@ impl TestGateway {
         let job = json!({"model": FOREIGN, "input": {}}).to_string();
         let job = caller.post_with("/v1/predictions", &headers[..1], job).await.json();
         let foreign_job = job["id"].as_str().unwrap().to_owned();
-        Self { gate, cluster, scoped, unscoped, foreign_job, _serving: serving, _jobs: jobs }
+        Self {
+            gate,
+            cluster,
+            scoped,
+            unscoped,
+            foreign_job,
+            _serving: serving,
+            _jobs: jobs,
+            _records: records,
+        }
     }
 
     /// Sends a request with the scoped key.
@@ -238,6 +255,7 @@ fn body(route: &str, model: Option<&str>) -> Vec<u8> {
         "POST /v1/embeddings" | "POST /api/embed" | "POST /v1/responses" => json!({"input": "?"}),
         "POST /v1/rerank" | "POST /v2/rerank" | "POST /rerank" => json!({"query": "?", "documents": ["?"]}),
         "POST /v1/predictions" | "POST /v1/models/{owner}/{model}/predictions" => json!({"input": {}}),
+        "POST /v1/records/{record}/correction" => return br#"{"verdict":"ok"}"#.to_vec(),
         "POST /tokenize" => json!({"content": "?"}),
         "POST /detokenize" => json!({"tokens": [1]}),
         "POST /api/show" => json!({}),
@@ -272,7 +290,9 @@ const WITHOUT_MODEL_IN_BODY: &str = "
     POST /v1/predictions/{id}/cancel /v1/predictions/{id}/retry /v1/files /v1/batches /v1/batches/{id}/cancel
     POST /v2/systemsharedmemory/unregister /v2/systemsharedmemory/region/{region}/register
     POST /v2/systemsharedmemory/region/{region}/unregister
-    GET /v1/stations
+    GET /v1/stations /v1/records /v1/records/series /v1/records/csv /v1/records/{record}
+    GET /v1/records/{record}/image
+    POST /v1/login
     POST /v1/stations/{station}/trigger
     DELETE /v1/files/{id}
 ";
@@ -294,6 +314,7 @@ async fn no_route_shows_a_scoped_key_another_model() {
             for model in [None, Some(OWN[0]), Some(OWN[1]), Some("own-missing"), Some(FOREIGN)] {
                 let path = template.replace("{model}", model.unwrap_or(OWN[0])).replace("{version}", "1");
                 let path = path
+                    .replace("{record}", RECORD)
                     .replace("{id}", &gateway.foreign_job)
                     .replace("{file}", "main.js")
                     .replace(['{', '}'], "");
@@ -348,7 +369,8 @@ async fn no_method_shows_a_scoped_key_another_model() {
             for response in [over_http, gateway.call(&gateway.scoped, method, &params).await] {
                 assert!(!names_hidden_model(&response.to_string(), model), "{method}: {response}");
                 let is_denied = response["error"]["data"]["name"] == "PERMISSION_DENIED";
-                let runs_foreign = model == Some(FOREIGN) || method == "upstreams.check";
+                let runs_foreign =
+                    model == Some(FOREIGN) || ["upstreams.check", "samples.install"].contains(&method);
                 assert_eq!(is_denied, runs_foreign, "{method}: {response}");
                 assert!(foreign_id.is_none() || response["result"].is_null(), "{method}: {response}");
             }

@@ -88,7 +88,11 @@ enum Job {
         name: String,
         answer: Answer<Credentials>,
     },
+    /// Work that responds by itself.
+    Run(Work),
 }
+
+type Work = Box<dyn FnOnce(&Authority, SystemTime) + Send>;
 
 type Answer<T = Enrolled> = oneshot::Sender<Result<T, Fault>>;
 
@@ -218,6 +222,20 @@ impl CaHandle {
         self.ask(|answer| Job::Admin { name, answer })
     }
 
+    /// Does an operator's work with the authority, unless the caller has gone by its turn.
+    pub(crate) fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Authority, SystemTime) -> Result<T, AuthorityError> + Send + 'static,
+    ) -> BoxFuture<'static, Result<T, Fault>> {
+        self.ask(|answer| {
+            Job::Run(Box::new(move |authority, now| {
+                if !answer.is_closed() {
+                    let _gone = answer.send(work(authority, now).map_err(|error| order_fault(&error)));
+                }
+            }))
+        })
+    }
+
     fn ask<T: Send + 'static>(
         &self,
         job: impl FnOnce(Answer<T>) -> Job,
@@ -328,6 +346,7 @@ impl CaWorker {
                 let _gone = answer.send(issued.map_err(|refusal| renew_fault(&refusal)));
             }
             Job::Merge { seen } => self.merge(seen),
+            Job::Run(work) => work(&self.authority, now),
             Job::Invite { answer, .. } if answer.is_closed() => {}
             Job::Invite { order, answer } => {
                 let token = self.authority.create_token(&order, now);

@@ -99,7 +99,7 @@ fn is_present(row: &MemberRow) -> bool {
     row.state.parse().is_ok_and(Standing::is_present)
 }
 
-fn target(row: &MemberRow) -> Target {
+pub(crate) fn target(row: &MemberRow) -> Target {
     Target { to: Destination { node: row.node, address: row.address }, name: row.name.clone() }
 }
 

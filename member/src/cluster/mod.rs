@@ -13,4 +13,5 @@ pub(crate) mod isolated_models;
 pub(crate) mod local_member;
 pub(crate) mod mesh_adapters;
 pub(crate) mod problems;
+pub(crate) mod resources;
 pub(crate) mod state;

@@ -29,6 +29,11 @@ impl Operators {
         Self { own: service.operators.clone(), ca: service.ca.clone() }
     }
 
+    /// The CA, if its key is here.
+    pub(crate) fn open_ca(&self) -> Option<&CaHandle> {
+        self.ca.as_ref().filter(|ca| ca.is_open())
+    }
+
     /// Has a member carry out an order that `by` gives.
     pub(crate) async fn order(
         &self,
@@ -43,7 +48,7 @@ impl Operators {
             return self.own.order(order.method(), by, &here).await;
         }
         let name = &member.name;
-        let Some(ca) = self.ca.as_ref().filter(|ca| ca.is_open()) else {
+        let Some(ca) = self.open_ca() else {
             let text = format!(
                 "{} can only control itself: open the web UI of {name}, or that of the CA host",
                 here.name
@@ -75,7 +80,7 @@ impl Operators {
         name: Option<String>,
         address: SocketAddr,
     ) -> Result<Invitation, Fault> {
-        let Some(ca) = self.ca.as_ref().filter(|ca| ca.is_open()) else {
+        let Some(ca) = self.open_ca() else {
             let text = "the CA key is not on this machine: use the gateway of a CA host";
             return Err(Fault::new(FaultCode::MethodNotFound, text));
         };

@@ -31,6 +31,18 @@ const WRITTEN_AT_ONCE: usize = 1 << 20;
 /// As many first bytes tell what a file is.
 const HEAD_BYTES: usize = 512;
 
+/// The settings of a model; of a pipeline, they are the model itself.
+const SETTINGS: [&str; 2] = ["model.toml", "config.pbtxt"];
+
+/// The kinds of the other files that can come with a model: labels, tokenizers, descriptions and chat templates.
+const ATTACHED_EXTENSIONS: [&str; 3] = ["txt", "json", "jinja"];
+
+/// Longest name of such a file, in bytes.
+const ATTACHED_NAME_BYTES_MAX: usize = 64;
+
+/// The path of a pipeline for every member.
+const PIPELINE: &str = "version/model.toml";
+
 /// A file on its way. It is deleted when this is dropped.
 pub(crate) struct Upload {
     name: ModelName,
@@ -45,6 +57,8 @@ pub(crate) struct Upload {
     /// The path that it has for every member, once its beginning has come.
     shared: Option<String>,
     buffer: BytesMut,
+    /// The files that come with it, by name.
+    attached: BTreeMap<String, PathBuf>,
 }
 
 /// Deletes what an earlier run has left.
@@ -59,12 +73,18 @@ impl TemporaryPath {
     fn inherited(&self) -> PathBuf {
         self.0.with_extension("inherited")
     }
+
+    /// The directory for the files that come with it.
+    fn attached(&self) -> PathBuf {
+        self.0.with_extension("attached")
+    }
 }
 
 impl Drop for TemporaryPath {
     fn drop(&mut self) {
         drop(fs::remove_file(&self.0));
         drop(fs::remove_dir_all(self.inherited()));
+        drop(fs::remove_dir_all(self.attached()));
     }
 }
 
@@ -106,12 +126,14 @@ impl Upload {
             path: TemporaryPath(path),
             shared: None,
             buffer: BytesMut::new(),
+            attached: BTreeMap::new(),
         })
     }
 
     /// The uploaded file with the files that it inherits, and their names.
     async fn files(&mut self, inherits: bool) -> Result<(BTreeMap<String, PathBuf>, Vec<String>), Fault> {
         let mut files = BTreeMap::from([(self.shared.take().unwrap_or_default(), self.path.0.clone())]);
+        files.append(&mut self.attached);
         if !inherits {
             return Ok((files, Vec::new()));
         }
@@ -145,7 +167,17 @@ impl Upload {
     async fn read_steps(&mut self) -> Result<Vec<ModelName>, Fault> {
         self.flush().await?;
         let (shared, file) = (self.shared.clone().unwrap_or_default(), self.path.0.clone());
-        let steps = self.files.run(move || Ok(received_steps(&shared, &file))).await;
+        if shared == PIPELINE && SETTINGS.iter().any(|name| self.attached.contains_key(*name)) {
+            let text = "the last file of the body is a text, and no model: check the lengths in the query";
+            return Err(Fault::new(FaultCode::InvalidRequest, text));
+        }
+        let settings = self.attached.get(SETTINGS[0]).cloned();
+        let read = move || {
+            // Steps in attached settings must not escape the check of the caller's scope.
+            let attached = settings.and_then(|file| received_steps(PIPELINE, &file).ok()).unwrap_or_default();
+            Ok(received_steps(&shared, &file).map(|steps| [steps, attached].concat()))
+        };
+        let steps = self.files.run(read).await;
         steps.map_err(|error| not_written(&error))?.map_err(|why| Fault::new(FaultCode::InvalidRequest, why))
     }
 }
@@ -156,6 +188,22 @@ impl ModelUpload for Upload {
             self.buffer.extend_from_slice(&bytes);
             // A text of this length is no pipeline, and is rejected before its rest comes.
             if self.buffer.len() < WRITTEN_AT_ONCE { Ok(()) } else { self.read_steps().await.map(drop) }
+        })
+    }
+
+    fn attach(&mut self, name: String, bytes: Bytes) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(async move {
+            check_attached(&name)?;
+            let directory = self.path.attached();
+            let path = directory.join(&name);
+            self.attached.insert(name, path.clone());
+            let append = move || {
+                let file = disk::make_private_subdirectory(&directory).and_then(|()| {
+                    OpenOptions::new().append(true).create(true).mode(disk::SECRET_MODE).open(path)
+                });
+                file.and_then(|mut file| file.write_all(&bytes)).map_err(|error| error.to_string())
+            };
+            self.files.run(append).await.map_err(|error| not_written(&error))
         })
     }
 
@@ -202,6 +250,23 @@ impl ModelUpload for Upload {
             })
         })
     }
+}
+
+fn check_attached(name: &str) -> Result<(), Fault> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+    let is_known =
+        name.rsplit_once('.').is_some_and(|(_, extension)| ATTACHED_EXTENSIONS.contains(&extension));
+    let is_usable =
+        name.len() <= ATTACHED_NAME_BYTES_MAX && !name.starts_with('.') && name.bytes().all(is_plain);
+    if SETTINGS.contains(&name) || (is_known && is_usable) {
+        return Ok(());
+    }
+    let name: String = name.chars().take(ATTACHED_NAME_BYTES_MAX).collect();
+    let text = format!(
+        "{name:?} cannot come with a model: send model.toml, config.pbtxt, or a .txt, .json or .jinja file whose \
+         name has only letters, digits, '.', '_' and '-'"
+    );
+    Err(Fault::new(FaultCode::InvalidRequest, text))
 }
 
 fn fault_of(error: PushError) -> Fault {

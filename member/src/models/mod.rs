@@ -30,7 +30,7 @@ pub use catalog::is_by_removal;
 pub(crate) use driver::{ModelSharing, SharingProblem, on_thread};
 pub use inherit::Inheritance;
 pub use push::{Push, PushError, push_targets};
-pub(crate) use server::{PieceServer, Request as ModelRequest};
+pub(crate) use server::{PieceServer, Request as ModelRequest, RollbackOrder};
 pub(crate) use signatures::{follow_trust, only_signed};
 pub use signatures::{inherited_signature_path, signature_path, signed_contents};
 

@@ -20,7 +20,7 @@ use lineside_wire::{
     OfferParams, OfferResult, PayloadBuilder, PieceParams, RemoveParams, RemoveResult, Role, RollbackParams,
     RollbackResult, decode_part, method,
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, sleep_until},
@@ -107,6 +107,14 @@ pub(crate) enum Request {
     Offer { params: OfferParams, manifest: ModelManifest, by: String, answer: Answer<Offered> },
     Remove { params: RemoveParams, by: String, answer: Answer<RemoveResult> },
     Rollback { params: RollbackParams, by: String, answer: Answer<RollbackResult> },
+}
+
+/// The params of `models.rollback`, with the caller for whom a gateway asks.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct RollbackOrder {
+    pub(crate) name: ModelName,
+    pub(crate) to: Option<ModelVersion>,
+    pub(crate) by: Option<String>,
 }
 
 /// The catalog's response to an offer.
@@ -241,7 +249,11 @@ impl PieceServer {
             }
             method::MODELS_ROLLBACK => {
                 let rollback = async {
-                    let params = decode_part(&params)?;
+                    let RollbackOrder { name, to, by: caller } = decode_part(&params)?;
+                    let params = RollbackParams { name, to };
+                    // The peer comes first, so that it cannot hide behind a long name.
+                    let by =
+                        caller.map_or_else(|| by.clone(), |caller| format!("{} for {caller}", peer.name));
                     self.ask(|answer| Request::Rollback { params, by, answer }).await
                 };
                 respond(reply, rollback.await);

@@ -1,6 +1,6 @@
 //! `PUT /v2/repository/models/{model}`: a model's file, which goes to disk as it comes.
 
-use std::time::Duration;
+use std::{borrow::Cow, collections::VecDeque, time::Duration};
 
 use http::StatusCode;
 use lineside_gateway_core::{
@@ -18,6 +18,12 @@ use lineside_wire::{Fault, FaultCode, ModelName, ModelVersion};
 /// Largest file, in bytes: ONNX is protobuf, which ends there, and it lies on the gateway's disk until it is whole.
 const MODEL_BYTES_MAX: usize = (2 << 30) - 1;
 
+/// Settings and labels files that can come with it.
+const ATTACHED_MAX: usize = 8;
+
+/// Their bytes together: the largest is a tokenizer.
+const ATTACHED_BYTES_MAX: usize = 32 << 20;
+
 /// Longest time that its body may take. It may pause only as long as any other.
 const BODY_WITHIN: Duration = Duration::from_secs(3600);
 
@@ -31,6 +37,7 @@ pub async fn repository_push(
     let version = target.version.as_deref().map(str::parse::<ModelVersion>).transpose();
     let version = version.map_err(|error| wrong(error.to_string()))?;
     let options = options(ctx.head.uri.query()).map_err(wrong)?;
+    let mut attached = attached(ctx.head.uri.query()).map_err(wrong)?;
     if codec::of_request(&ctx.head.headers)?.is_some() {
         return Err(wrong("a model's file is sent as it is, without Content-Encoding".to_owned()));
     }
@@ -44,21 +51,62 @@ pub async fn repository_push(
     let mut bytes = 0;
     loop {
         let piece = body::next(ctx.body, limits).await.inspect_err(|_| ctx.state.broken = true)?;
-        let Some(piece) = piece else { break };
+        let Some(mut piece) = piece else { break };
         bytes += piece.len();
         if limits.bytes_max < bytes {
             let text = "HTTP accepts one file of at most 2 GiB: push a larger model, or one with external \
                         weights, with `lineside models push`";
             return Err(Fault::new(FaultCode::LimitExceeded, text).into());
         }
+        while let Some((name, left)) = attached.front_mut().filter(|_| !piece.is_empty()) {
+            let part = piece.split_to(piece.len().min(*left));
+            *left -= part.len();
+            upload.attach(name.clone(), part).await?;
+            if *left == 0 {
+                attached.pop_front();
+            }
+        }
         upload.write(piece).await?;
     }
     ctx.state.body_read = true;
+    if let Some((name, left)) = attached.front() {
+        return Err(wrong(format!("the body ends {left} bytes before the end of {name}")));
+    }
     // Whoever may call a pipeline runs its models. Before the push, which would tell whether they exist.
     for model in upload.step_models().await? {
         ctx.shared().may(ctx.caller, Permission::Push, Some(model.as_str()))?;
     }
     Ok(HttpResponse::json(StatusCode::CREATED, &upload.finish(options).await?))
+}
+
+/// The files with which the body begins, by name and length: `with=model.toml:123&with=labels.txt:45`.
+fn attached(query: Option<&str>) -> Result<VecDeque<(String, usize)>, String> {
+    let mut files = VecDeque::new();
+    let mut total = 0_usize;
+    for value in query.unwrap_or_default().split('&').filter_map(|part| part.strip_prefix("with=")) {
+        let value = decoded(value);
+        let file = value.rsplit_once(':').and_then(|(name, bytes)| Some((name, bytes.parse().ok()?)));
+        let Some((name, bytes)) = file.filter(|(_, bytes)| *bytes > 0) else {
+            return Err("the query parameter with must be NAME:BYTES, such as labels.txt:45".to_owned());
+        };
+        total = total.saturating_add(bytes);
+        if files.len() == ATTACHED_MAX || ATTACHED_BYTES_MAX < total {
+            return Err(format!(
+                "at most {ATTACHED_MAX} files of {} MiB together can come with a model: use `lineside models push`",
+                ATTACHED_BYTES_MAX >> 20
+            ));
+        }
+        if files.iter().any(|(known, _)| known == name) {
+            return Err("the query parameter with names a file twice".to_owned());
+        }
+        files.push_back((name.to_owned(), bytes));
+    }
+    Ok(files)
+}
+
+/// Browsers encode the colon. No character of a valid name is encoded.
+fn decoded(value: &str) -> Cow<'_, str> {
+    value.split_once("%3A").map_or(value.into(), |(name, bytes)| format!("{name}:{bytes}").into())
 }
 
 fn options(query: Option<&str>) -> Result<PushOptions, String> {

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 
 use http::HeaderMap;
 use lineside_jobs::Owner;
-use lineside_wire::Role;
+use lineside_wire::{Role, gateway_method};
 
 use super::{Caller, Who};
 use crate::{limit::ClientKey, routing::Egress};
@@ -33,6 +33,15 @@ impl Caller {
         self.egress.forbid(self.is_local_only())
     }
 
+    /// The name of its key or certificate; empty without one.
+    pub fn name(&self) -> &str {
+        match &self.who {
+            Who::Key(key) => &key.name,
+            Who::Certificate(peer) => &peer.name,
+            Who::Anonymous | Who::Internal { .. } => "",
+        }
+    }
+
     /// Whose the jobs are that it hands in.
     pub fn owner(&self) -> Owner {
         match &self.who {
@@ -43,10 +52,12 @@ impl Caller {
         }
     }
 
-    /// Whether it looks after the cluster, and sees everybody's jobs: an admin, or a member, which has them on its disk.
+    /// Whether it looks after the cluster, and sees everybody's jobs: an admin, a member, which has them on its disk, or a
+    /// key with `jobs.all` and all models.
     pub fn is_operator(&self) -> bool {
         match &self.who {
-            Who::Anonymous | Who::Key(_) => false,
+            Who::Anonymous => false,
+            Who::Key(key) => key.may_call(gateway_method::JOBS_ALL) && !self.is_scoped(),
             Who::Certificate(peer) => peer.role != Role::Client,
             Who::Internal { is_operator, .. } => *is_operator,
         }

@@ -228,22 +228,7 @@ fn a_board_whose_clock_starts_anew_takes_no_key_whose_time_is_over() {
 
 #[test]
 fn every_permission_goes_by_methods_that_a_key_can_be_allowed() {
-    let all = [
-        Permission::Infer,
-        Permission::Models,
-        Permission::Statistics,
-        Permission::Load,
-        Permission::Unload,
-        Permission::Push,
-        Permission::Cluster,
-        Permission::Logging,
-        Permission::Cordon,
-        Permission::Drain,
-        Permission::Invite,
-        Permission::Pictures,
-        Permission::CheckUpstreams,
-    ];
-    let mut methods: Vec<_> = all.iter().flat_map(|one| one.methods()).copied().collect();
+    let mut methods: Vec<_> = Permission::ALL.iter().flat_map(|one| one.methods()).copied().collect();
     let mut allowed = lineside_certs::API_KEY_METHODS.to_vec();
     methods.sort_unstable();
     allowed.sort_unstable();

@@ -7,7 +7,11 @@ use serde_json::{Value, json};
 pub(super) fn all() -> Value {
     let mut all = values();
     let topics = [tensors(), texts(), tasks(), models(), statistics(), cluster(), gateway(), upstreams()];
-    for more in topics.into_iter().chain([super::station_schemas()]) {
+    for more in topics.into_iter().chain([
+        super::manage::schemas(),
+        lineside_gateway_records::schemas(),
+        super::station_schemas(),
+    ]) {
         let (Value::Object(all), Value::Object(more)) = (&mut all, more) else {
             unreachable!("both are objects");
         };
@@ -16,16 +20,16 @@ pub(super) fn all() -> Value {
     all
 }
 
-fn schema(name: &str) -> Value {
+pub(super) fn schema(name: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 
-fn list(name: &str) -> Value {
+pub(super) fn list(name: &str) -> Value {
     json!({"type": "array", "items": schema(name)})
 }
 
 /// An object; of its members, those that are always there.
-fn object(required: &[&str], members: &Value) -> Value {
+pub(super) fn object(required: &[&str], members: &Value) -> Value {
     json!({"type": "object", "required": required, "properties": members})
 }
 
@@ -35,6 +39,7 @@ fn values() -> Value {
         "Flag": {"type": "boolean"},
         "Count": {"type": "integer", "minimum": 0},
         "Object": {"type": "object"},
+        "TrueVerdict": {"enum": ["ok", "nok", null]},
         "Number": {"type": "number"},
         "Texts": {"anyOf": [schema("Text"), list("Text")]},
         "Milliseconds": {"type": "integer", "minimum": 1},
@@ -268,7 +273,17 @@ fn gateway() -> Value {
                 "verdicts": {"type": "object", "additionalProperties": schema("Count")},
             }),
         ),
-        "ActivityResult": object(&["models"], &json!({"models": list("ModelActivity"), "jobs": schema("Count")})),
+        "PartCounts": object(
+            &["model", "ok", "nok", "unsure", "error"],
+            &json!({
+                "model": schema("ModelName"), "station": schema("Text"), "warning": schema("Text"),
+                "ok": counts(), "nok": counts(), "unsure": counts(), "error": counts(),
+            }),
+        ),
+        "ActivityResult": object(
+            &["models"],
+            &json!({"models": list("ModelActivity"), "jobs": schema("Count"), "parts": list("PartCounts")}),
+        ),
         "RequestRecord": object(
             &["number", "id", "at", "route", "attempts", "queue_us", "run_us", "total_us", "status", "kept"],
             &json!({
@@ -276,6 +291,7 @@ fn gateway() -> Value {
                 "node": schema("NodeId"), "attempts": schema("Count"), "queue_us": schema("Count"),
                 "run_us": schema("Count"), "total_us": schema("Count"), "status": schema("Count"),
                 "code": schema("Text"), "message": schema("Text"), "kept": schema("Flag"),
+                "verdict": {"type": "string", "enum": ["ok", "nok", "unsure"]},
                 "source": schema("Text"), "reason": schema("Text"), "unsure": schema("Flag"), "job": schema("Text"),
             }),
         ),

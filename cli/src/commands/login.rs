@@ -1,0 +1,142 @@
+//! `lineside login`: a link with which a browser on another computer logs in to the web UI.
+
+use std::net::{SocketAddr, ToSocketAddrs as _};
+
+use clap::Args;
+use lineside_certs::roles;
+use lineside_client::{AskError, Client, Standing};
+use lineside_gateway::{CODE_LIFETIME, LoginCode, LoginParams, SESSION_LIFETIME};
+use lineside_wire::FaultCode;
+use serde::Serialize;
+
+use super::connect::{ConnectArgs, Ready, connect, members, not_answered, runtime};
+use crate::{
+    config::{Tls, host_name},
+    exit::{Exit, Failure, OrFail as _, Outcome},
+    output::{self, FormatArgs},
+};
+
+const WHAT: &str = "cannot create a login link";
+
+/// `lineside login`.
+#[derive(Debug, Args)]
+pub(crate) struct LoginArgs {
+    #[command(flatten)]
+    connect: ConnectArgs,
+    /// Who logs in; shown in the log and with corrections
+    #[arg(long, default_value = "operator")]
+    name: String,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+/// Not `Debug`: the code is in it.
+#[derive(Serialize)]
+struct Link {
+    url: String,
+    /// In seconds since 1970.
+    expires: u64,
+}
+
+impl LoginArgs {
+    pub(crate) fn run(self) -> Outcome {
+        let ready = self.connect.ready()?;
+        let params = LoginParams { name: self.name };
+        let login: LoginCode = runtime()?.block_on(async {
+            let client = connect(&ready.identity, &ready.addresses).await?;
+            let login = create(&client, &ready, &params).await;
+            client.close().await;
+            login
+        })?;
+        let http = login.http.parse().or_fail(
+            Exit::Failure,
+            WHAT,
+            "upgrade this command to the member's release",
+        )?;
+        let url = format!("{}/#code={}", base_url(http, login.tls), login.code);
+        self.format
+            .output
+            .write(format_args!("{url}\n"), &Link { url: url.clone(), expires: login.expires })?;
+        output::note(advice(http, login.tls, &ready.config.data_dir_flag()));
+        Ok(Exit::Ok)
+    }
+}
+
+/// Asks the member at the first address: the one of `--connect`, or the local one.
+async fn create(client: &Client, ready: &Ready, params: &LoginParams) -> Result<LoginCode, Failure> {
+    let list = members(client).await?;
+    let named: Vec<_> =
+        ready.addresses.iter().take(1).flat_map(|text| text.to_socket_addrs()).flatten().collect();
+    let identity = ready.identity.identity();
+    // A member that is dialled on loopback is listed with another address.
+    let local = if identity.role().is_member() { identity.node() } else { list.answered_by };
+    let member = list
+        .members
+        .iter()
+        .find(|row| row.state == Standing::Alive.as_str() && named.contains(&row.address))
+        .map_or(local, |row| row.node);
+    client.ask_member(member, roles::LOGIN_CREATE, params).await.map_err(|error| not_created(&error))
+}
+
+fn not_created(error: &AskError) -> Failure {
+    match error {
+        AskError::Refused { fault, .. } if fault.code == FaultCode::MethodNotFound => {
+            Failure::new(Exit::Failure, WHAT, "the running member is of an earlier release", "restart it")
+        }
+        AskError::Refused { fault, .. } => Failure::new(Exit::Failure, WHAT, fault.message.clone(), ""),
+        error => not_answered(error),
+    }
+}
+
+fn base_url(http: SocketAddr, tls: Tls) -> String {
+    match tls {
+        Tls::Off => format!("http://{http}"),
+        // A certificate from a file is for a name, and hardly for an address.
+        Tls::Files if !http.ip().is_loopback() => format!("https://{}:{}", host_name(), http.port()),
+        Tls::Cluster | Tls::Files => format!("https://{http}"),
+    }
+}
+
+fn advice(http: SocketAddr, tls: Tls, data_dir_flag: &str) -> String {
+    let (minutes, hours) = (CODE_LIFETIME.as_secs() / 60, SESSION_LIFETIME.as_secs() / 3600);
+    let mut lines = vec![format!(
+        "\nOpen it within {minutes} minutes. It works once, and logs an operator in for {hours} hours."
+    )];
+    if http.ip().is_loopback() {
+        let port = http.port();
+        lines.push(format!(
+            "The gateway is reachable from this machine only. From another computer, open a tunnel first:\n    \
+             ssh -L {http}:{http} {}\nor start the member with --http 0.0.0.0:{port}.",
+            host_name()
+        ));
+    }
+    match tls {
+        Tls::Off => lines.push(
+            "warning: there is no HTTPS, so anyone who can read the network's traffic can take over the login; set \
+             gateway.tls = \"cluster\""
+                .to_owned(),
+        ),
+        Tls::Cluster => {
+            lines.push(format!("The browser must trust the cluster's CA: lineside certs ca{data_dir_flag}"));
+        }
+        Tls::Files => {
+            lines.push("If the certificate is for another host name, put that into the link.".to_owned());
+        }
+    }
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_link_uses_https_where_there_is_some_and_warns_otherwise() {
+        let http = "10.0.0.7:8080".parse().unwrap();
+        assert_eq!(base_url(http, Tls::Off), "http://10.0.0.7:8080");
+        assert_eq!(base_url(http, Tls::Cluster), "https://10.0.0.7:8080");
+        assert!(advice(http, Tls::Off, "").contains("warning: there is no HTTPS"));
+        let secure = advice(http, Tls::Cluster, "");
+        assert!(!secure.contains("warning") && !secure.contains("ssh"), "{secure}");
+    }
+}

@@ -1,0 +1,136 @@
+//! The rights of callers.
+
+use lineside_certs::{API_KEY_LOGGING, API_KEY_PUSH};
+use lineside_wire::{gateway_method, method};
+
+/// What can be asked of the gateway, as far as it can be allowed or not. The names are those of the methods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Permission {
+    /// `infer`: run a model, in whatever form.
+    Infer,
+    /// `models.list`, `models.get`: see the models.
+    Models,
+    /// `models.statistics`.
+    Statistics,
+    /// `models.load`.
+    Load,
+    /// `models.unload`.
+    Unload,
+    /// `repository.push`: bring models into the cluster.
+    Push,
+    /// `cluster.members`, `cluster.status`, `cluster.watch`.
+    Cluster,
+    /// `logging`: change what the gateway logs.
+    Logging,
+    /// `member.cordon`, `member.undrain`: whether a machine takes work.
+    Cordon,
+    /// `member.drain`: end a machine's process.
+    Drain,
+    /// `tokens.create`: let another machine in.
+    Invite,
+    /// `requests.get`: see what others sent.
+    Pictures,
+    /// `upstreams.check`: send test requests, which spend budget.
+    CheckUpstreams,
+    /// `records`: read inspection records and their images.
+    Records,
+    /// `records.correct`: mark a verdict as wrong.
+    Correct,
+    /// `keys.manage`: list, create and revoke API keys.
+    Keys,
+    /// `jobs.all`: see the jobs of all callers.
+    AllJobs,
+}
+
+impl Permission {
+    pub(super) const ALL: [Self; 17] = [
+        Self::Infer,
+        Self::Models,
+        Self::Statistics,
+        Self::Load,
+        Self::Unload,
+        Self::Push,
+        Self::Cluster,
+        Self::Logging,
+        Self::Cordon,
+        Self::Drain,
+        Self::Invite,
+        Self::Pictures,
+        Self::CheckUpstreams,
+        Self::Records,
+        Self::Correct,
+        Self::Keys,
+        Self::AllJobs,
+    ];
+
+    /// The methods that go by it. Whoever may call one of them may call all.
+    pub const fn methods(self) -> &'static [&'static str] {
+        match self {
+            Self::Infer => &[method::INFER],
+            Self::Models => &[method::MODELS_LIST, method::MODELS_GET],
+            Self::Statistics => &[method::MODELS_STATISTICS],
+            Self::Load => &[method::MODELS_LOAD],
+            Self::Unload => &[method::MODELS_UNLOAD],
+            Self::Push => &[API_KEY_PUSH],
+            Self::Cluster => &[method::CLUSTER_MEMBERS, method::CLUSTER_STATUS, method::CLUSTER_WATCH],
+            Self::Logging => &[API_KEY_LOGGING],
+            Self::Cordon => &[method::MEMBER_CORDON, method::MEMBER_UNDRAIN],
+            Self::Drain => &[method::MEMBER_DRAIN],
+            Self::Invite => &[gateway_method::TOKENS_CREATE],
+            Self::Pictures => &[gateway_method::REQUESTS_GET],
+            Self::CheckUpstreams => &[method::UPSTREAMS_CHECK],
+            Self::Records => &[gateway_method::RECORDS],
+            Self::Correct => &[gateway_method::RECORDS_CORRECT],
+            Self::Keys => &[gateway_method::KEYS_MANAGE],
+            Self::AllJobs => &[gateway_method::JOBS_ALL],
+        }
+    }
+
+    /// Its name in messages.
+    pub(super) const fn name(self) -> &'static str {
+        self.methods()[0]
+    }
+
+    /// Whether it changes what others get.
+    pub(super) const fn changes(self) -> bool {
+        matches!(self, Self::Load | Self::Unload | Self::Push | Self::Logging)
+    }
+
+    /// Whether it is an operator's: nobody has it whose key does not name it, whatever the settings open to others.
+    pub(super) const fn is_operators(self) -> bool {
+        match self {
+            Self::Cordon
+            | Self::Drain
+            | Self::Invite
+            | Self::Pictures
+            | Self::CheckUpstreams
+            | Self::Records
+            | Self::Correct
+            | Self::Keys
+            | Self::AllJobs => true,
+            Self::Infer
+            | Self::Models
+            | Self::Statistics
+            | Self::Load
+            | Self::Unload
+            | Self::Push
+            | Self::Cluster
+            | Self::Logging => false,
+        }
+    }
+}
+
+/// What the page offers only to those who may.
+pub(super) const OFFERED: [Permission; 11] = [
+    Permission::Load,
+    Permission::Unload,
+    Permission::Cordon,
+    Permission::Drain,
+    Permission::Invite,
+    Permission::Pictures,
+    Permission::Push,
+    Permission::Records,
+    Permission::Correct,
+    Permission::Keys,
+    Permission::AllJobs,
+];

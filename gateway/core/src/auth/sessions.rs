@@ -1,0 +1,100 @@
+//! The codes of `lineside login`, and the sessions that they are exchanged for. Pure; times are seconds since 1970.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use lineside_wire::ApiKey;
+
+/// How long a code is valid: the time to carry a link to a browser.
+pub const CODE_LIFETIME: Duration = Duration::from_secs(5 * 60);
+
+/// How long a session lasts: a long shift.
+pub const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
+
+/// Unused codes at a time. One more ends the oldest.
+const CODES_MAX: usize = 16;
+
+/// Sessions at a time. One more ends the oldest.
+const SESSIONS_MAX: usize = 64;
+
+struct Code {
+    secret: u128,
+    name: String,
+    expires: u64,
+}
+
+/// Those of one gateway, oldest first.
+#[derive(Default)]
+pub(super) struct Sessions {
+    codes: VecDeque<Code>,
+    keys: VecDeque<Arc<ApiKey>>,
+}
+
+impl Sessions {
+    /// Adds a code for the person of this name, and returns when it expires.
+    pub(super) fn add_code(&mut self, secret: u128, name: String, now: u64) -> u64 {
+        let expires = now + CODE_LIFETIME.as_secs();
+        self.codes.push_back(Code { secret, name, expires });
+        if self.codes.len() > CODES_MAX {
+            self.codes.pop_front();
+        }
+        expires
+    }
+
+    /// Uses up a valid code, and returns its name.
+    pub(super) fn take_code(&mut self, secret: u128, now: u64) -> Option<String> {
+        let at = self.codes.iter().position(|code| code.secret == secret)?;
+        self.codes.remove(at).filter(|code| now < code.expires).map(|code| code.name)
+    }
+
+    pub(super) fn begin(&mut self, key: ApiKey) {
+        self.keys.push_back(Arc::new(key));
+        if self.keys.len() > SESSIONS_MAX {
+            self.keys.pop_front();
+        }
+    }
+
+    pub(super) fn get(&self, id: [u8; 8], now: u64) -> Option<Arc<ApiKey>> {
+        self.keys.iter().find(|key| *key.id == id && !key.is_over(now)).cloned()
+    }
+
+    pub(super) fn end(&mut self, id: [u8; 8]) {
+        self.keys.retain(|key| *key.id != id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_code_works_once_and_for_five_minutes() {
+        let mut sessions = Sessions::default();
+        sessions.add_code(1, "anna".to_owned(), 100);
+        sessions.add_code(2, "ben".to_owned(), 100);
+        assert_eq!(sessions.take_code(3, 100), None);
+        assert_eq!(sessions.take_code(1, 399).as_deref(), Some("anna"));
+        assert_eq!(sessions.take_code(1, 399), None);
+        assert_eq!(sessions.take_code(2, 400), None);
+    }
+
+    #[test]
+    fn the_oldest_codes_and_sessions_make_room_and_a_session_expires() {
+        let mut sessions = Sessions::default();
+        for number in 0..=64 {
+            sessions.add_code(number.into(), String::new(), 0);
+            sessions.begin(ApiKey {
+                id: [number; 8].into(),
+                hash: [0; 32].into(),
+                name: String::new(),
+                models: Vec::new(),
+                methods: Vec::new(),
+                expires: Some(10),
+                rate: None,
+                burst: None,
+            });
+        }
+        assert!(sessions.take_code(48, 0).is_none() && sessions.take_code(49, 0).is_some());
+        assert!(sessions.get([0; 8], 9).is_none() && sessions.get([1; 8], 9).is_some());
+        assert!(sessions.get([1; 8], 10).is_none());
+    }
+}

@@ -1,0 +1,50 @@
+//! JSON Schemas of keys, callers and model versions.
+
+use serde_json::{Value, json};
+
+use super::schemas::{list, object, schema};
+
+pub(super) fn schemas() -> Value {
+    let (text, flag, texts) = (schema("Text"), schema("Flag"), list("Text"));
+    let or_null = |kind: &str| json!({"type": [kind, "null"]});
+    let one_of = |words: &[&str]| json!({"type": "string", "enum": words});
+    let seconds = json!({"type": ["integer", "null"], "description": "In seconds since 1970."});
+    json!({
+        "Patterns": {"type": "array", "items": text, "description": "Names, or patterns with *."},
+        "Gateways": object(&["gateways"], &json!({"gateways": texts})),
+        "InstalledSamples": object(&["models"], &json!({"models": list("ModelName")})),
+        "Rollback": object(&["version", "rolled_back"], &json!({
+            "version": schema("ModelVersion"), "rolled_back": list("ModelVersion"),
+        })),
+        "ModelHistory": object(&["versions", "history"], &json!({
+            "versions": list("VersionEntry"), "history": list("HistoryEntry"),
+        })),
+        "VersionEntry": object(&["version", "state", "nodes"], &json!({
+            "version": schema("ModelVersion"),
+            "state": one_of(&["serving", "idle", "canary", "failed_rollout", "rolled_back", "removed"]),
+            "nodes": texts, "at_ms": schema("Count"), "manifest": or_null("string"),
+        })),
+        "HistoryEntry": object(&["at_ms", "action", "version", "by"], &json!({
+            "at_ms": schema("Count"), "action": text, "version": schema("ModelVersion"), "by": text,
+        })),
+        "Keys": object(&["keys"], &json!({"keys": list("Key")})),
+        "Key": object(&["id", "name", "models", "methods", "state"], &json!({
+            "id": text, "name": text, "models": texts, "methods": texts, "created": seconds, "expires": seconds,
+            "rate": or_null("integer"), "burst": or_null("integer"),
+            "state": one_of(&["live", "expired", "revoked"]), "local_only": flag, "revocable": flag,
+        })),
+        "NewKey": object(&["key", "id", "name", "models", "methods", "expires"], &json!({
+            "key": {"type": "string", "description": "The whole key. It is returned only this once."},
+            "id": text, "name": text, "models": texts, "methods": texts, "expires": seconds, "local_only": flag,
+        })),
+        "Caller": object(&["logged_in", "kind", "models", "may", "keys"], &json!({
+            "logged_in": flag, "kind": one_of(&["login", "key", "certificate", "anonymous"]),
+            "name": or_null("string"), "id": or_null("string"), "expires": seconds, "models": texts, "may": texts,
+            "local_only": flag,
+            "keys": object(&["here", "hosts"], &json!({
+                "here": flag,
+                "hosts": {"type": "array", "items": object(&["name"], &json!({"name": text, "http": or_null("string")}))},
+            })),
+        })),
+    })
+}

@@ -1,0 +1,71 @@
+//! `POST /v1/login`, and who a caller is.
+
+use http::{StatusCode, header};
+use hyper::body::Body as _;
+use lineside_certs::ApiKeyId;
+use lineside_gateway_core::{
+    auth::{Caller, Permission, Who},
+    errors::Rejection,
+    request_context::RequestContext,
+    response::HttpResponse,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::present;
+use crate::services::Shard;
+
+/// Longest body. Anybody may send one, also where keys are required.
+const BODY_BYTES_MAX: u64 = 256;
+
+/// `POST /v1/login`: exchanges a code for a session.
+pub async fn answer(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Body {
+        code: String,
+    }
+
+    // The parser's own message could repeat the code.
+    let malformed = || {
+        Rejection::bad_request(format!(
+            "the body must be JSON such as {{\"code\":\"lsc_...\"}}: uncompressed, with a Content-Length of \
+             at most {BODY_BYTES_MAX}"
+        ))
+    };
+    let is_short = ctx.body.size_hint().upper().is_some_and(|bytes| bytes <= BODY_BYTES_MAX);
+    if !is_short || ctx.head.headers.contains_key(header::CONTENT_ENCODING) {
+        return Err(malformed());
+    }
+    let (json, _room) = ctx.json().await?;
+    let Body { code } = serde_json::from_slice(&json).map_err(|_| malformed())?;
+    let session = ctx.shared().log_in(&code, ctx.caller.address)?;
+    Ok(HttpResponse::json(StatusCode::OK, &session))
+}
+
+/// The result of `auth.whoami`.
+pub(super) fn who_am_i(shard: &Shard, caller: &Caller) -> Value {
+    let shared = &shard.shared;
+    let (kind, key) = match &caller.who {
+        Who::Key(key) if shared.is_login(key) => ("login", Some(key)),
+        Who::Key(key) => ("key", Some(key)),
+        Who::Certificate(_) => ("certificate", None),
+        Who::Anonymous | Who::Internal { .. } => ("anonymous", None),
+    };
+    let members = shard.cluster.members();
+    let may_manage = shared.allows(caller, Permission::Keys, None);
+    let hosts = present(&members).filter(|member| may_manage && member.authority);
+    let hosts: Vec<_> = hosts.map(|host| json!({"name": host.name, "http": host.http})).collect();
+    let here = may_manage && shard.cluster.management().is_some_and(|management| management.has_authority());
+    json!({
+        "logged_in": kind != "anonymous",
+        "kind": kind,
+        "name": Some(caller.name()).filter(|name| !name.is_empty()),
+        "id": key.map(|key| ApiKeyId(*key.id).to_string()),
+        "expires": key.and_then(|key| key.expires),
+        "models": key.map_or_else(|| vec!["*".to_owned()], |key| key.models.clone()),
+        "may": shared.rights_of(caller),
+        "local_only": caller.is_local_only(),
+        "keys": {"here": here, "hosts": hosts},
+    })
+}

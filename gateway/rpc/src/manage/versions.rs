@@ -1,0 +1,93 @@
+//! `models.history` and `models.rollback`.
+
+use lineside_gateway_core::auth::{Caller, Permission};
+use lineside_wire::{
+    DesiredVersion, Fault, FaultCode, HistoryEntry, MembersResult, ModelInfo, ModelName, ModelState,
+    ModelVersion, RolloutState, VersionState,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::{management, present};
+use crate::services::Shard;
+
+#[derive(Debug, Deserialize)]
+pub struct HistoryParams {
+    pub(super) model: ModelName,
+}
+
+/// A misspelt `to` must not roll back to another version.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RollbackParams {
+    pub(super) model: ModelName,
+    to: Option<ModelVersion>,
+}
+
+pub(super) async fn history(
+    shard: &Shard,
+    caller: &Caller,
+    HistoryParams { model }: HistoryParams,
+    deadline: Instant,
+) -> Result<Value, Fault> {
+    let record = management(shard)?.desired(model.clone(), deadline).await?.ok_or_else(|| {
+        Fault::new(FaultCode::ModelNotFound, format!("no member that distributes models has had {model}"))
+    })?;
+    let members = shard.cluster.members();
+    let sees_machines = shard.shared.allows(caller, Permission::Cluster, None);
+    let versions = record.versions.iter().rev().map(|entry| {
+        let (state, nodes) = state(entry, &model, &members);
+        json!({
+            "version": entry.version,
+            "state": state,
+            "nodes": if sees_machines { nodes } else { Vec::new() },
+            "at_ms": entry.at_ms,
+            "manifest": entry.manifest.map(|manifest| manifest.short()),
+        })
+    });
+    // It names keys and their addresses.
+    let sees_authors = shard.shared.allows(caller, Permission::Push, Some(model.as_str()));
+    let history = record.history.iter().rev().map(|HistoryEntry { at_ms, action, version, by, .. }| {
+        let by = if sees_authors { by.as_str() } else { "" };
+        json!({"at_ms": at_ms, "action": action.as_str(), "version": version, "by": by})
+    });
+    Ok(json!({"versions": versions.collect::<Vec<_>>(), "history": history.collect::<Vec<_>>()}))
+}
+
+pub(super) async fn rollback(
+    shard: &Shard,
+    caller: &Caller,
+    RollbackParams { model, to }: RollbackParams,
+    deadline: Instant,
+) -> Result<Value, Fault> {
+    let params = lineside_wire::RollbackParams { name: model, to };
+    let result = management(shard)?.rollback(params, caller.to_string(), deadline).await?;
+    Ok(json!(result))
+}
+
+/// What a version does now, and the machines on which it serves.
+fn state<'a>(
+    entry: &DesiredVersion,
+    name: &ModelName,
+    members: &'a MembersResult,
+) -> (&'static str, Vec<&'a str>) {
+    let listed = present(members).flat_map(|member| member.models.iter().map(move |own| (member, own)));
+    let listed: Vec<_> =
+        listed.filter(|(_, own)| own.name == *name && own.version == entry.version).collect();
+    let serves = |own: &ModelInfo| {
+        own.state == ModelState::Ready || own.engine.as_ref().is_some_and(|engine| engine.on_demand)
+    };
+    let serving = listed.iter().filter(|(_, own)| serves(own));
+    let nodes: Vec<_> = serving.map(|(member, _)| member.name.as_str()).collect();
+    let rollout = listed.iter().find_map(|(_, own)| Some(own.engine.as_ref()?.rollout.as_ref()?.state));
+    let state = match (entry.state, rollout) {
+        (VersionState::Removed, _) => "removed",
+        (VersionState::RolledBack, _) => "rolled_back",
+        (VersionState::Active, Some(RolloutState::Running)) => "canary",
+        (VersionState::Active, Some(RolloutState::Back)) => "failed_rollout",
+        (VersionState::Active, _) if nodes.is_empty() => "idle",
+        (VersionState::Active, _) => "serving",
+    };
+    (state, nodes)
+}

@@ -1,0 +1,112 @@
+//! Made-up keys, model versions and records, for the tests that call every method. `tests/access` has real ones.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use lineside_certs::{ApiKeyId, ApiKeyOrder, ApiKeyRow, ApiKeyState, WholeApiKey};
+use lineside_gateway::management::{Management, Reading};
+use lineside_gateway_records::{RecordBackend, Request};
+use lineside_wire::{
+    DesiredModel, Fault, FaultCode, ModelName, ModelVersion, RollbackParams, RollbackResult,
+};
+use prometheus_client::registry::Registry;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::{gate::Gate, line::PRESS};
+
+/// The ids of the one key and the one record.
+pub(crate) const KEY: &str = "1a1a1a1a1a1a1a1a";
+pub(crate) const RECORD: &str = "0000000000010000000001-a1";
+
+type Later<'a, T> = BoxFuture<'a, Result<T, Fault>>;
+
+/// Has one key and one record, both for this model.
+pub(crate) struct MadeUp(pub(crate) &'static str);
+
+impl MadeUp {
+    /// The gateway serves its record until the result is dropped.
+    pub(crate) fn records_at(self, gate: &Gate) -> Arc<Self> {
+        let records = Arc::new(self);
+        gate.services.set_records(&records);
+        records
+    }
+}
+
+impl Management for MadeUp {
+    fn has_authority(&self) -> bool {
+        true
+    }
+
+    fn keys(&self) -> Later<'_, Vec<ApiKeyRow>> {
+        let row = ApiKeyRow {
+            id: KEY.parse().unwrap(),
+            name: "camera".to_owned(),
+            models: vec![self.0.to_owned()],
+            methods: vec!["infer".to_owned()],
+            created: Some(1),
+            expires: None,
+            rate: None,
+            burst: None,
+            state: ApiKeyState::Live,
+        };
+        Box::pin(async { Ok(vec![row]) })
+    }
+
+    /// No trust list follows, and the gateway waits for one each time: keys for some models are rejected to spare that.
+    fn create_key(&self, order: ApiKeyOrder, _end: u64, _by: String) -> Later<'_, WholeApiKey> {
+        let key = (order.models == ["*"]).then(WholeApiKey::random);
+        Box::pin(async { key.ok_or_else(|| Fault::new(FaultCode::Busy, "made up")) })
+    }
+
+    fn revoke_key(&self, _id: ApiKeyId, _by: String) -> Later<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn desired(&self, model: ModelName, _deadline: Instant) -> Later<'_, Option<DesiredModel>> {
+        let entry = json!({
+            "version": "1", "revision": {"counter": 1, "node": PRESS}, "state": "active", "source": PRESS,
+            "action": "push", "at_ms": 1,
+        });
+        let record = json!({"name": model, "versions": [entry], "history": [entry]});
+        Box::pin(async { Ok(serde_json::from_value(record).unwrap()) })
+    }
+
+    fn rollback(
+        &self,
+        _params: RollbackParams,
+        _by: String,
+        _deadline: Instant,
+    ) -> Later<'_, RollbackResult> {
+        Box::pin(async {
+            Ok(RollbackResult { version: ModelVersion(1), rolled_back: vec![ModelVersion(2)] })
+        })
+    }
+
+    fn readings(&self, _deadline: Instant) -> BoxFuture<'_, Vec<Reading>> {
+        Box::pin(async { Vec::new() })
+    }
+}
+
+impl RecordBackend for MadeUp {
+    fn call(&self, request: Request, _deadline: Instant) -> Later<'_, Bytes> {
+        let record = json!({
+            "id": RECORD, "time_ms": 1, "member": "press", "model": self.0, "verdict": "nok", "labels": [],
+            "prediction_omitted": false, "durations": {"total_ms": 1.5},
+            "image": {"media_type": "application/octet-stream", "bytes": 4},
+        });
+        let response = match request {
+            // Only a search without a scope finds it.
+            Request::Search(search) => {
+                let records = Vec::from_iter(search.filter.scope.is_none().then_some(record));
+                json!({"records": records, "next": null, "unreachable": [], "recording": true})
+            }
+            Request::Series(_) => json!({"step_ms": 1, "buckets": [], "unreachable": []}),
+            Request::Get(_) | Request::Image(_) | Request::Correct(..) => record,
+        };
+        Box::pin(async move { Ok(response.to_string().into()) })
+    }
+
+    fn register_metrics(&self, _registry: &mut Registry) {}
+}
