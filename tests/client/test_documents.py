@@ -42,7 +42,7 @@ def test_the_guide_s_blocks_print_what_is_below_them(cluster, gate, ca, create_k
     blocks = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", GUIDE, re.S)
     assert len(blocks) == GUIDE.count("```python") > 0
     monkeypatch.chdir(ROOT)
-    monkeypatch.setenv("PRESS_KEY", create_key("guide", "--method", "infer", "--method", "cluster.members"))
+    monkeypatch.setenv("PRESS_KEY", create_key("guide"))
     press, weld = cluster["press"].http, cluster["weld"].http
     ours = {"localhost:8080": press, "10.0.0.7:8080": press, "10.0.0.8:8080": weld, "cluster-ca.pem": str(ca)}
     names = {}

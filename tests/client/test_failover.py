@@ -14,7 +14,7 @@ from fake import disconnect, forward, hang, lose_power, reject, respond, trickle
 from harness import free_port
 from lineside_client import AsyncClient, Client
 from lineside_client._failover import Request, TimeLeft
-from lineside_client._gateways import Gateways
+from lineside_client._gateways import Gateways, addresses_of
 
 TOKEN = b'data: {"model": "talk", "choices": [{"delta": {"content": "?"}}]}\n\n'
 DRAINING = {"error": {"message": "leaving", "code": "draining"}}
@@ -93,15 +93,16 @@ def test_gateways_that_left_or_are_another_machine_s_loopback_are_not_kept():
     row = lambda http, state="alive": {"state": state, "member": {"http": http}}
     gateways = Gateways(["https://press.example"], discover=True)
     assert gateways.claim_discovery(0) and not gateways.claim_discovery(0.5)
-    gateways.learn("https://press.example", [row("192.0.2.1:80"), row("[2001:db8::1]:80"), row("127.0.0.1:80"), row(None)], 0)
+    rows = [row("192.0.2.1:80"), row("[2001:db8::1]:80"), row("127.0.0.1:80"), row(None)]
+    gateways.learn("https://press.example", addresses_of(rows), 0)
     assert gateways.urls == ["https://press.example", "https://192.0.2.1:80", "https://[2001:db8::1]:80"]
     assert not gateways.claim_discovery(29) and gateways.claim_discovery(30)
-    gateways.learn("https://press.example", [row("192.0.2.1:80", "left"), {"state": "alive"}], 30)
+    gateways.learn("https://press.example", addresses_of([row("192.0.2.1:80", "left"), {"state": "alive"}]), 30)
     assert gateways.urls == ["https://press.example"]
 
 
 def test_after_https_a_plain_gateway_is_not_used(cluster, gate, ca, create_key):
-    key = create_key("roaming", "--method", "infer", "--method", "cluster.members")
+    key = create_key("roaming")
     with Client(url(cluster["weld"], "https"), ca=ca, api_key=key) as client:
         assert add(client) == 3
         assert set(client.gateways) == {url(member, "https") for member in cluster.running()}
@@ -116,11 +117,22 @@ def test_a_private_ca_must_be_given(connect, press, ca):
     assert error.code == "UNTRUSTED" and "certs ca" in error.message and time.monotonic() - start < 20
 
 
-def test_a_key_s_scope_applies_and_a_lack_of_discovery_is_logged(press, create_key, caplog):
+def test_an_earlier_release_is_asked_for_its_member_list(connect, fake, press, create_key, caplog):
+    unknown = respond(200, {"error": {"code": -32601, "data": {"name": "METHOD_NOT_FOUND"}}})
+    old = fake(unknown, forward(press))
+    client = connect(old.url)
+    assert add(client) == 3 and url(press) in client.gateways
+    assert [json.loads(one.body)["method"] for one in old.requests[:2]] == ["gateways.list", "cluster.members"]
+    old = fake(unknown, forward(press))
+    client = connect(old.url, api_key=create_key("default"))
+    assert add(client) == 3 and client.gateways == [old.url] and caplog.text.count("cluster.members") == 1
+
+
+def test_a_default_key_learns_the_gateways_and_its_scope_applies(cluster, press, gate, create_key, caplog):
     with Client(url(press), api_key=create_key("narrow", "--model", "add")) as client:
         assert add(client) == 3
         failure(lineside.PermissionDenied, lambda: client.embed("embed", "text"))
-        assert client.gateways == [url(press)] and caplog.text.count("cluster.members") == 1
+        assert set(client.gateways) == {url(member) for member in cluster.running()} and "cannot learn" not in caplog.text
     with Client(url(press), api_key="lsk_wrong") as client:
         for call in (lambda: add(client), lambda: client.embed("embed", "text")):
             assert failure(lineside.Unauthenticated, call).code == "UNAUTHENTICATED"

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import httpx
 
 from ._errors import DeadlineExceeded, LinesideError, Unavailable, from_response
-from ._gateways import Gateways
+from ._gateways import Gateways, addresses_of
 
 T = TypeVar("T")
 LOG = logging.getLogger("lineside_client")
@@ -183,30 +183,44 @@ class Failover:
         return b"".join(parts)
 
     def _discover(self, timeout: float) -> Flow[None]:
-        """Reads the member list, in half of `timeout` at most. A failure is left to the request that follows."""
-        body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": "cluster.members"}).encode()
-        request = Request("POST", "/rpc", min(timeout / 2, DISCOVERY_TIMEOUT_S), body)
-        request.deadline = self.clock() + request.timeout
-
-        def receive(_: httpx.Headers) -> Flow[None]:
-            document = json.loads((yield from self._body(request)))
-            if "result" in document:
-                self.gateways.learn(url, document["result"]["members"], self.clock())
-            elif document["error"]["data"]["name"] == "PERMISSION_DENIED":
-                # A key's scope never changes.
-                self.gateways.stop_discovery()
-                LOG.warning(
-                    "cannot learn other gateways, so failover is limited to the given URLs: use a key with the method "
-                    "cluster.members, or pass every URL and discover=False"
-                )
-
+        """Lists the gateways, in half of `timeout` at most. A failure is left to the request that follows."""
+        timeout = min(timeout / 2, DISCOVERY_TIMEOUT_S)
+        deadline = self.clock() + timeout
         for url in self.gateways.urls:
             try:
-                return (yield from self._attempt(url, request, receive))
+                error_name = yield from self._learn(url, "gateways.list", timeout, deadline)
+                # A gateway of an earlier release has only the member list, as has a key that may not infer.
+                if error_name in ("METHOD_NOT_FOUND", "PERMISSION_DENIED"):
+                    is_old = error_name == "METHOD_NOT_FOUND"
+                    if (yield from self._learn(url, "cluster.members", timeout, deadline)) == "PERMISSION_DENIED":
+                        # A key's scope never changes.
+                        self.gateways.stop_discovery()
+                        LOG.warning(
+                            "cannot learn other gateways, so failover is limited to the given URLs: use a key with "
+                            "the method %s, or pass every URL and discover=False",
+                            "cluster.members" if is_old else "infer",
+                        )
+                return
             except LinesideError as error:
-                LOG.info("cannot read the member list: %s", error)
-                if error.status is not None or self.clock() >= request.deadline:
+                LOG.info("cannot list the gateways: %s", error)
+                if error.status is not None or self.clock() >= deadline:
                     return
+
+    def _learn(self, url: str, method: str, timeout: float, deadline: float) -> Flow[str | None]:
+        """Learns the gateways by one JSON-RPC method. Returns the name of its error, if it fails."""
+        request = Request("POST", "/rpc", timeout, json.dumps({"jsonrpc": "2.0", "id": 1, "method": method}).encode())
+        request.deadline = deadline
+
+        def receive(_: httpx.Headers) -> Flow[str | None]:
+            document = json.loads((yield from self._body(request)))
+            if "result" not in document:
+                return str(document["error"]["data"]["name"])
+            result = document["result"]
+            addresses = result["gateways"] if method == "gateways.list" else addresses_of(result["members"])
+            self.gateways.learn(url, addresses, self.clock())
+            return None
+
+        return (yield from self._attempt(url, request, receive))
 
 
 def _may_retry(error: LinesideError, request: Request, executions: int) -> bool:

@@ -3,11 +3,11 @@
 import ipaddress
 import math
 import threading
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
-# How often the member list is read again, and how soon after a failure to read it.
+# How often the gateways are listed again, and how soon after a failure.
 DISCOVERY_INTERVAL_S = 30.0
 DISCOVERY_RETRY_S = 1.0
 
@@ -33,7 +33,7 @@ class Gateways:
             self.urls = sorted(self.urls, key=lambda other: other == url)
 
     def claim_discovery(self, now: float) -> bool:
-        """Whether the caller is to read the member list now. Concurrent requests go on without."""
+        """Whether the caller is to list the gateways now. Concurrent requests go on without."""
         with self._lock:
             is_due = now >= self._next_discovery
             if is_due:
@@ -43,19 +43,21 @@ class Gateways:
     def stop_discovery(self) -> None:
         self._next_discovery = math.inf
 
-    def learn(self, source: str, members: list[Any], now: float) -> None:
-        """Replaces the learned gateways with those in the member list that `source` gave."""
+    def learn(self, source: str, addresses: Iterable[str], now: float) -> None:
+        """Replaces the learned gateways with the addresses that `source` gave."""
         # The scheme is never the list's choice: after HTTPS, neither a key nor an image travels in plain text.
-        learned = [
-            _checked(f"{self.scheme}://{member['http']}")
-            for row in members
-            if row["state"] in ("alive", "suspect") and (member := row.get("member") or {}).get("http")
-        ]
+        learned = [_checked(f"{self.scheme}://{address}") for address in addresses]
         # Another machine's loopback address would be some unrelated program here.
         wanted = [*self._seeds, source, *(url for url in learned if _is_local(source) or not _is_local(url))]
         with self._lock:
             self.urls = list(dict.fromkeys([*(url for url in self.urls if url in wanted), *wanted]))
             self._next_discovery = now + DISCOVERY_INTERVAL_S
+
+
+def addresses_of(members: list[Any]) -> list[str]:
+    """The addresses of the running gateways in a member list."""
+    running = (row.get("member") or {} for row in members if row["state"] in ("alive", "suspect"))
+    return [member["http"] for member in running if member.get("http")]
 
 
 def _checked(url: str) -> str:
