@@ -66,6 +66,8 @@ enum Command {
     Ping(commands::ping::PingArgs),
     /// List the stations, or trigger one
     Stations(commands::stations::StationsArgs),
+    /// List, correct and export inspection records
+    Records(Box<commands::records::RecordsArgs>),
     /// Show upstreams, routes and budgets, or send test requests
     Upstreams(commands::upstreams::UpstreamsArgs),
     /// Create, list and revoke join tokens
@@ -83,6 +85,8 @@ enum Command {
     /// Create, list and revoke API keys
     #[command(subcommand)]
     Keys(commands::keys::KeysCommand),
+    /// Print a single-use link that logs an operator in to the web UI
+    Login(commands::login::LoginArgs),
     /// Manage certificates and the certificate authority (CA)
     #[command(subcommand)]
     Certs(commands::certs::Certs),
@@ -197,6 +201,7 @@ impl Cli {
             Command::Gateway(args) => args.run(),
             Command::Token(command) => command.run(),
             Command::Keys(command) => command.run(),
+            Command::Login(args) => args.run(),
             Command::Certs(command) => command.run(),
             Command::Runtime(command) => command.run(),
             Command::Config(command) => command.run(),
@@ -214,6 +219,7 @@ impl Cli {
             Command::Bench(command) => command.run(),
             Command::Ping(args) => args.run(),
             Command::Stations(args) => args.run(),
+            Command::Records(args) => args.run(),
             Command::Upstreams(args) => args.run(),
             Command::Explain(args) => args.run(),
             Command::Completions(args) => args.run(Self::command()),

@@ -55,6 +55,11 @@ impl ConnectArgs {
         Self { settings, ..Self::default() }
     }
 
+    /// The flags that say where the settings are.
+    pub(crate) const fn settings(&self) -> &SettingsArgs {
+        &self.settings
+    }
+
     /// What there is to connect with, for a command that decides by the answer whom it needs to be.
     pub(super) fn ready(self) -> Result<Ready, Failure> {
         let config = self.settings.load(Vec::new())?.config;

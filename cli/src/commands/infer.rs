@@ -3,7 +3,7 @@
 mod file;
 mod inputs;
 mod outputs;
-mod prediction;
+pub(super) mod prediction;
 
 use std::{path::PathBuf, time::Duration};
 

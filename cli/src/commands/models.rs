@@ -2,6 +2,7 @@
 
 mod change;
 mod check;
+mod compare;
 mod copies;
 mod hub;
 mod list;
@@ -51,6 +52,8 @@ enum Action {
     Push(push::PushArgs),
     /// Download a model from Hugging Face into the cluster, or from the cluster to this machine
     Pull(pull::PullArgs),
+    /// Replay recorded images through a candidate, and show which verdicts would change
+    Compare(Box<compare::CompareArgs>),
     /// Serve the previous version of a model again; nothing is deleted
     Rollback(versions::RollbackArgs),
     /// Show the versions of a model, and who changed what
@@ -88,6 +91,7 @@ impl ModelsArgs {
             Some(Action::Push(args)) => args.run(),
             Some(Action::Sign(args)) => args.run(),
             Some(Action::Pull(args)) => args.run(),
+            Some(Action::Compare(args)) => args.run(),
             Some(Action::Rm(args)) => args.run(),
             Some(Action::Rollback(args)) => args.run(),
             Some(Action::History(args)) => args.run(),

@@ -140,6 +140,9 @@ pub struct AddressFile {
     /// Where other machines reach it: what a join token made here carries.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reachable: Vec<SocketAddr>,
+    /// Its model repository, which a flag may have named.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub models: Option<std::path::PathBuf>,
 }
 
 impl AddressFile {
@@ -158,6 +161,8 @@ impl AddressFile {
             http: http.map(dialable),
             grpc: grpc.map(dialable),
             reachable: reachable_at(config.member.advertise, members),
+            // JSON cannot hold a path that is not UTF-8.
+            models: std::path::absolute(config.models_dir()).ok().filter(|path| path.to_str().is_some()),
         }
     }
 }

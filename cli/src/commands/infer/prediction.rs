@@ -15,7 +15,7 @@ pub(super) fn read(answer: &Answer) -> Result<Map<String, Value>, Failure> {
 }
 
 /// One line per label, box, entity, document or row, then the verdict.
-pub(super) fn lines(prediction: &Map<String, Value>) -> Vec<String> {
+pub(crate) fn lines(prediction: &Map<String, Value>) -> Vec<String> {
     let entries = |name: &str| prediction.get(name).and_then(Value::as_array).into_iter().flatten();
     let mut lines: Vec<_> =
         ["labels", "boxes", "entities"].into_iter().flat_map(entries).flat_map(with_results).collect();

@@ -14,6 +14,7 @@ use lineside_node::{
 use super::list::{TaskLine, joined, size, specs, task_lines};
 use crate::{
     args::{SettingsArgs, flags},
+    config::Config,
     exit::{Exit, Failure, Outcome},
     member,
     output::{self, Format, FormatArgs, Table},
@@ -141,7 +142,11 @@ fn one_file(file: &Path, opening: Option<&Opening>) -> Result<Examination, Exami
 }
 
 fn opening(settings: SettingsArgs, library: Option<String>) -> Result<Opening, Failure> {
-    let config = settings.load(flags([("node.onnxruntime", "--onnxruntime", library)]))?.config;
+    opening_by(&settings.load(flags([("node.onnxruntime", "--onnxruntime", library)]))?.config)
+}
+
+/// How a node with these settings opens models.
+pub(super) fn opening_by(config: &Config) -> Result<Opening, Failure> {
     let library = runtime::find(config.node.onnxruntime.as_deref())?.path;
     // As a node does: a model that ends its process must not end this one.
     let trial = config.node.trial.then(|| member::trial(&config.node)).transpose()?;

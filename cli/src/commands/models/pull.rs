@@ -106,21 +106,11 @@ fn from_cluster(model: ModelName, options: PullOptions) -> Outcome {
     let directory = to.unwrap_or_else(|| PathBuf::from("."));
     connect.run_for(Some(method::MODELS_PIECE), async move |client| {
         let list = members(client).await?;
-        let is_wanted = |copy: &&ModelCopy| {
-            copy.name == model && !copy.partial && version.is_none_or(|version| version == copy.version)
-        };
-        let present = list.members.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
-        let held = present.filter_map(|row| Some((row, row.member.as_ref()?.shared.as_deref()?)));
-        let copies = held
-            .flat_map(|(row, shared)| shared.copies.iter().filter(is_wanted).map(move |copy| (row, copy)));
-        let copies: Vec<_> = copies.collect();
-        let Some((_, newest)) = copies.iter().max_by_key(|(_, copy)| (copy.serves, copy.version)) else {
+        let Some((newest, holders)) = replica(&list.members, &model, version) else {
             let version = version.map(|version| format!(" version {version}")).unwrap_or_default();
             let what = format!("no member that distributes models has {model}{version}");
             return Err(Failure::new(Exit::Failure, what, "", "`lineside models copies` lists the replicas"));
         };
-        let holders = copies.iter().filter(|(_, copy)| copy.manifest == newest.manifest).map(|(row, _)| *row);
-        let holders: Vec<_> = holders.collect();
         let target = directory.join(model.as_str()).join(newest.version.to_string());
         let cannot = |why: String| {
             Failure::new(
@@ -146,8 +136,27 @@ fn from_cluster(model: ModelName, options: PullOptions) -> Outcome {
     })
 }
 
+/// Finds a whole replica of a version, or of the newest that serves, and the members that have it.
+pub(super) fn replica<'a>(
+    rows: &'a [MemberRow],
+    model: &ModelName,
+    version: Option<ModelVersion>,
+) -> Option<(&'a ModelCopy, Vec<&'a MemberRow>)> {
+    let is_wanted = |copy: &&ModelCopy| {
+        copy.name == *model && !copy.partial && version.is_none_or(|version| version == copy.version)
+    };
+    let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+    let held = present.filter_map(|row| Some((row, row.member.as_ref()?.shared.as_deref()?)));
+    let copies =
+        held.flat_map(|(row, shared)| shared.copies.iter().filter(is_wanted).map(move |copy| (row, copy)));
+    let copies: Vec<_> = copies.collect();
+    let (_, newest) = *copies.iter().max_by_key(|(_, copy)| (copy.serves, copy.version))?;
+    let holders = copies.iter().filter(|(_, copy)| copy.manifest == newest.manifest).map(|(row, _)| *row);
+    Some((newest, holders.collect()))
+}
+
 /// Fetches all pieces, from whoever gives them, and puts the version in its place when it is whole.
-async fn write(
+pub(super) async fn write(
     client: &Client,
     copy: &ModelCopy,
     holders: &[&MemberRow],

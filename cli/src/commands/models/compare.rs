@@ -1,0 +1,147 @@
+//! `lineside models compare`: replays recorded images through the serving version and a candidate.
+//!
+//! Both run in this process, in turn. So the cluster never has the candidate, nothing is recorded or counted, and the
+//! run times are those of one machine.
+
+mod report;
+mod repository;
+mod runner;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use lineside_records::Filter;
+use lineside_wire::{ModelName, ModelVersion};
+
+use self::{report::Comparison, repository::Repositories, runner::Runner};
+use super::push::temporary_directory;
+use crate::{
+    args::flags,
+    commands::records::{
+        CommonArgs,
+        filter::FilterArgs,
+        source::{Pages, Source},
+    },
+    exit::{Exit, Failure, Outcome},
+    output::{Format, Progress},
+};
+
+/// Most images of one comparison: their run times and changes are held in memory.
+const IMAGES_MAX: i64 = 1_000_000;
+
+/// `lineside models compare`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Exits with 3 if a verdict would change and no correction confirms that, or the candidate \
+                        fails; else with 4 if some images could not be fetched."
+)]
+pub(super) struct CompareArgs {
+    /// The model or pipeline that serves
+    name: ModelName,
+    /// The candidate: a file or folder as `models push` takes it, or a version that the cluster has
+    #[arg(value_name = "FILE|VERSION", value_parser = Candidate::parse)]
+    candidate: Candidate,
+    /// Replay this pipeline's records, with the candidate as the model of its step
+    #[arg(long, value_name = "NAME")]
+    pipeline: Option<ModelName>,
+    /// Run the file without the settings and labels of the version that serves
+    #[arg(long)]
+    no_inherit: bool,
+    #[command(flatten)]
+    filter: FilterArgs,
+    /// Replay at most this many images, newest first
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=IMAGES_MAX))]
+    limit: u32,
+    /// The ONNX Runtime library [default: searched for]
+    #[arg(long, value_name = "PATH")]
+    onnxruntime: Option<String>,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+#[derive(Clone, Debug)]
+enum Candidate {
+    Path(PathBuf),
+    Version(ModelVersion),
+}
+
+impl Candidate {
+    /// A folder whose name is a number is written `./2`.
+    fn parse(text: &str) -> Result<Self, String> {
+        if text.bytes().all(|byte| byte.is_ascii_digit()) {
+            text.parse::<ModelVersion>().map(Self::Version).map_err(|error| error.to_string())
+        } else {
+            Ok(Self::Path(text.into()))
+        }
+    }
+}
+
+impl CompareArgs {
+    pub(super) fn run(self) -> Outcome {
+        let Self { name, candidate, pipeline, no_inherit, filter, limit, onnxruntime, common } = self;
+        if no_inherit && matches!(candidate, Candidate::Version(_)) {
+            return Err(Failure::new(Exit::Usage, "--no-inherit applies only to a file", "", "leave it out"));
+        }
+        let settings = common.connect.settings().clone();
+        let config = settings.load(flags([("node.onnxruntime", "--onnxruntime", onnxruntime)]))?.config;
+        let opening = super::check::opening_by(&config)?;
+        let replayed = pipeline.unwrap_or_else(|| name.clone());
+        let filter = Filter { has_image: Some(true), ..filter.filter(Some(replayed.to_string()))? };
+        common.run(async move |source, format| {
+            let directory = temporary_directory()?;
+            let mut progress = Progress::start(format == Format::Json);
+            progress.step("fetching the models");
+            let repositories = Repositories::new(source.client(), &config, directory.path());
+            let [serving, candidate] =
+                Box::pin(repositories.fill(&replayed, &name, &candidate, !no_inherit)).await?;
+            let mut comparison = Comparison::new(&name, &replayed, &serving, &candidate);
+            progress.step("loading the models");
+            let runners = [
+                Runner::start(&serving, &replayed, &opening).await?,
+                Runner::start(&candidate, &replayed, &opening).await?,
+            ];
+            runner::check_comparable(&runners)?;
+            let mut pages = source.search(filter, limit as usize);
+            Box::pin(replay(&source, &mut pages, &runners, &mut comparison, &mut progress)).await?;
+            drop(progress);
+            pages.warn_of_unreachable();
+            let report = comparison.report(pages.has_more(), pages.unreachable())?;
+            format.write(&report, &report)?;
+            Ok(report.exit())
+        })
+    }
+}
+
+async fn replay(
+    source: &Source<'_>,
+    pages: &mut Pages<'_>,
+    [serving, candidate]: &[Runner; 2],
+    comparison: &mut Comparison,
+    progress: &mut Progress,
+) -> Result<(), Failure> {
+    while let Some(records) = pages.next().await? {
+        for record in &records {
+            // One image at a time, so that no download competes with a run.
+            let Ok(image) = source.image(record).await else {
+                comparison.skip(record);
+                continue;
+            };
+            let count = comparison.images();
+            if count == 0 {
+                // A first run allocates memory, and is not timed.
+                serving.run(&image).await;
+                candidate.run(&image).await;
+            }
+            // Each goes first in turn, since the second finds the image in the processor's cache.
+            let (before, after) = if count.is_multiple_of(2) {
+                (serving.run(&image).await, candidate.run(&image).await)
+            } else {
+                let after = candidate.run(&image).await;
+                (serving.run(&image).await, after)
+            };
+            comparison.add(record, before, after);
+            progress.step(format_args!("{} images", count + 1));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! The flags that choose records.
+
+use std::time::{Duration, SystemTime};
+
+use clap::Args;
+use lineside_records::{Filter, Verdict};
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+
+use crate::{
+    config::read_time,
+    exit::{Exit, Failure},
+};
+
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// Filters, all of which must match.
+#[derive(Debug, Args)]
+pub(crate) struct FilterArgs {
+    /// From this time on: 8h or 7d ago, a date in UTC, or 2026-12-24T06:00:00+01:00
+    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    since: Option<Time>,
+    /// Before this time
+    #[arg(long, value_name = "TIME", value_parser = Time::parse)]
+    until: Option<Time>,
+    /// Only these recorded verdicts, with commas: ok, nok, unsure, error, none
+    #[arg(long, value_delimiter = ',', value_parser = |text: &str| text.to_lowercase().parse::<Verdict>())]
+    verdict: Vec<Verdict>,
+    /// Only records in which the model found this label
+    #[arg(long)]
+    label: Option<String>,
+    /// Only this part number
+    #[arg(long)]
+    part: Option<String>,
+    /// Only this station
+    #[arg(long, value_name = "NAME")]
+    station: Option<String>,
+    /// Only records that this version of the model made
+    #[arg(long, value_name = "N")]
+    model_version: Option<u64>,
+    /// Only records with a correction
+    #[arg(long)]
+    corrected: bool,
+}
+
+impl FilterArgs {
+    pub(crate) fn filter(self, model: Option<String>) -> Result<Filter, Failure> {
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let [since_ms, until_ms] = [self.since, self.until].map(|time| time.map(|time| time.ms(now)));
+        if since_ms.zip(until_ms).is_some_and(|(since, until)| until <= since) {
+            let remedy = "swap them, as in --since 8h --until 1h";
+            return Err(Failure::new(Exit::Usage, "--since is not before --until", "", remedy));
+        }
+        Ok(Filter {
+            since_ms,
+            until_ms,
+            model,
+            station: self.station,
+            verdicts: self.verdict,
+            label: self.label,
+            part: self.part,
+            version: self.model_version.map(|version| version.to_string()),
+            corrected: self.corrected.then_some(true),
+            ..Filter::default()
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Time {
+    Ago(Duration),
+    /// Since 1970.
+    At(Duration),
+}
+
+impl Time {
+    fn parse(text: &str) -> Result<Self, String> {
+        let days = || DAY.checked_mul(text.strip_suffix('d')?.parse().ok()?);
+        let at = |text: &str| {
+            let since_1970 = OffsetDateTime::parse(text, &Rfc3339).ok()? - OffsetDateTime::UNIX_EPOCH;
+            since_1970.try_into().ok().map(Self::At)
+        };
+        let ago = days().or_else(|| read_time(text)).map(Self::Ago);
+        ago.or_else(|| at(text)).or_else(|| at(&format!("{text}T00:00:00Z"))).ok_or_else(|| {
+            "expected a duration (30m, 8h, 7d), a date (2026-12-24), or a time with its offset \
+             (2026-12-24T06:00:00+01:00)"
+                .to_owned()
+        })
+    }
+
+    /// Milliseconds since 1970.
+    fn ms(self, now: Duration) -> u64 {
+        let at = match self {
+            Self::Ago(ago) => now.saturating_sub(ago),
+            Self::At(at) => at,
+        };
+        u64::try_from(at.as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_a_duration_a_date_or_has_an_offset() {
+        let ms = |text| Time::parse(text).ok().map(|time| time.ms(Duration::from_secs(1_798_092_000)));
+        for same in ["6h", "360m", "2026-12-24", "2026-12-24T01:00:00+01:00", "2026-12-24 00:00:00Z"] {
+            assert_eq!(ms(same), Some(1_798_070_400_000), "{same}");
+        }
+        assert_eq!((ms("1d"), ms("99999d")), (Some(1_798_005_600_000), Some(0)));
+        for wrong in ["", "8", "d", "-1d", "yesterday", "2026-12-24T06:00:00", "2026-02-30", "1969-12-31"] {
+            assert_eq!(ms(wrong), None, "{wrong}");
+        }
+    }
+}

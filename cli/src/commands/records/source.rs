@@ -1,0 +1,212 @@
+//! Reads the cluster's records through one gateway, page by page.
+
+use std::{collections::BTreeSet, env, time::SystemTime};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
+use lineside_client::{Client, Standing};
+use lineside_gateway::records::RecordsClient;
+use lineside_mesh::Destination;
+use lineside_records::{Correction, Filter, PAGE_RECORDS_MAX, Record, RecordId, Search, Verdict};
+use lineside_wire::{
+    Fault, FaultCode, MemberRow, ModelInfo, ModelParams, ModelState, RolloutState, TaskInfo, method,
+};
+
+use crate::{
+    commands::connect::{members, not_answered},
+    exit::{Exit, Failure},
+    output,
+};
+
+/// Images that are fetched at once, and so the most that are in memory.
+const IMAGES_AT_ONCE: usize = 4;
+
+pub(crate) struct Source<'a> {
+    client: &'a Client,
+    records: RecordsClient,
+}
+
+impl<'a> Source<'a> {
+    /// Chooses this machine's gateway, or else any.
+    pub(crate) async fn find(client: &'a Client) -> Result<Self, Failure> {
+        let gateways = members(client).await?.members.into_iter().filter(|row| {
+            row.state.parse() == Ok(Standing::Alive)
+                && row.member.as_ref().is_some_and(|member| member.gateway)
+        });
+        let gateway = gateways.min_by_key(|row| row.node != client.node()).ok_or_else(|| {
+            let remedy = "start one with `lineside up` or `lineside gateway`";
+            Failure::new(
+                Exit::Unreachable,
+                "cannot read records",
+                "gateways keep them, and none is alive",
+                remedy,
+            )
+        })?;
+        let to = Destination { node: gateway.node, address: gateway.address };
+        Ok(Self { client, records: RecordsClient::new(client.pool().transport().clone(), to) })
+    }
+
+    pub(crate) const fn client(&self) -> &'a Client {
+        self.client
+    }
+
+    /// Begins a search for the newest `limit` records.
+    pub(crate) fn search(&self, filter: Filter, limit: usize) -> Pages<'_> {
+        let (cursor, unreachable) = (None, BTreeSet::new());
+        Pages {
+            records: &self.records,
+            filter,
+            cursor,
+            left: limit,
+            is_at_end: false,
+            recording: true,
+            unreachable,
+        }
+    }
+
+    pub(crate) async fn get(&self, id: &RecordId) -> Result<Record, Failure> {
+        self.records.get(id).await.map_err(|fault| failure("cannot read the record", &fault))
+    }
+
+    pub(crate) async fn image(&self, record: &Record) -> Result<Bytes, Failure> {
+        self.records.image(&record.id).await.map_err(|fault| failure("cannot read the image", &fault))
+    }
+
+    /// Each record with its image, if it has one, in their order.
+    pub(crate) fn images<'r>(
+        &self,
+        records: &'r [Record],
+    ) -> impl Stream<Item = (&'r Record, Option<Result<Bytes, Failure>>)> + Unpin {
+        let fetch = move |record: &'r Record| {
+            Box::pin(async move {
+                (record, if record.image.is_some() { Some(self.image(record).await) } else { None })
+            })
+        };
+        stream::iter(records).map(fetch).buffered(IMAGES_AT_ONCE)
+    }
+
+    /// Sets the true verdict, or removes the correction.
+    pub(crate) async fn correct(
+        &self,
+        id: &RecordId,
+        verdict: Option<Verdict>,
+        label: Option<String>,
+    ) -> Result<Record, Failure> {
+        let user = ["SUDO_USER", "USER"].into_iter().find_map(|name| env::var(name).ok());
+        let by = user.map_or_else(|| "command line".to_owned(), |user| format!("{user} (command line)"));
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        let time_ms = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+        let correction = verdict.map(|verdict| Correction { by, time_ms, verdict, label });
+        self.records
+            .correct(id, correction)
+            .await
+            .map_err(|fault| failure("the record is not corrected", &fault))
+    }
+
+    /// The task of the serving version of a model for images.
+    pub(crate) async fn image_task(&self, name: &str) -> Result<Option<TaskInfo>, Failure> {
+        let task = |model: &ModelInfo| {
+            model.engine.as_ref()?.tasks.iter().find(|task| task.section == TaskInfo::PREDICT).cloned()
+        };
+        let rows = members(self.client).await?.members;
+        let Some((row, model)) = serving(&rows, name) else { return Ok(None) };
+        // The member list is shortened where it has no room.
+        if let Some(task) = task(model).filter(|task| task.output.is_some() && !task.settings.is_empty()) {
+            return Ok(Some(task));
+        }
+        let params = ModelParams { model: model.name.clone(), version: Some(model.version) };
+        let asked = self.client.ask_member(row.node, method::MODELS_GET, &params).await;
+        Ok(task(&asked.map_err(|error| not_answered(&error))?))
+    }
+}
+
+/// The version of a model that requests get, with a member that has it.
+pub(crate) fn serving<'r>(rows: &'r [MemberRow], name: &str) -> Option<(&'r MemberRow, &'r ModelInfo)> {
+    let serves = |model: &ModelInfo| {
+        let engine = model.engine.as_deref();
+        // A canary is ready too, but has not replaced the version before it.
+        let rollout = engine.and_then(|engine| engine.rollout.as_ref());
+        let is_canary = rollout.is_some_and(|rollout| rollout.state != RolloutState::Proved);
+        !is_canary && (model.state == ModelState::Ready || engine.is_some_and(|engine| engine.on_demand))
+    };
+    let present = rows.iter().filter(|row| row.state.parse().is_ok_and(Standing::is_present));
+    let models = present
+        .flat_map(|row| row.member.iter().flat_map(|member| &member.models).map(move |model| (row, model)));
+    models
+        .filter(|(_, model)| model.name.as_str() == name && serves(model))
+        .max_by_key(|(_, model)| model.version)
+}
+
+/// A search in progress, newest records first.
+pub(crate) struct Pages<'a> {
+    records: &'a RecordsClient,
+    filter: Filter,
+    cursor: Option<RecordId>,
+    left: usize,
+    is_at_end: bool,
+    recording: bool,
+    unreachable: BTreeSet<String>,
+}
+
+impl Pages<'_> {
+    /// Returns the next page, which may be empty. There is always a first one.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Record>>, Failure> {
+        if self.is_at_end || self.left == 0 {
+            return Ok(None);
+        }
+        let limit = self.left.min(PAGE_RECORDS_MAX);
+        let search = Search { filter: self.filter.clone(), cursor: self.cursor.take(), limit };
+        let found = self
+            .records
+            .search(search)
+            .await
+            .map_err(|fault| failure("cannot search the records", &fault))?;
+        self.left = self.left.saturating_sub(found.records.len());
+        self.is_at_end = found.next.is_none();
+        self.cursor = found.next;
+        self.recording = found.recording;
+        self.unreachable.extend(found.unreachable);
+        Ok(Some(found.records))
+    }
+
+    /// Whether older records follow those that were returned.
+    pub(crate) const fn has_more(&self) -> bool {
+        !self.is_at_end
+    }
+
+    /// Why nothing was found.
+    pub(crate) const fn why_empty(&self) -> &'static str {
+        if self.recording {
+            "no record matches"
+        } else {
+            "nothing is being recorded: set records.models, see docs/guides/records.md"
+        }
+    }
+
+    /// The members that were missing from any page.
+    pub(crate) fn unreachable(&self) -> Vec<String> {
+        self.unreachable.iter().cloned().collect()
+    }
+
+    /// Names them on stderr, and returns whether there are any.
+    pub(crate) fn warn_of_unreachable(&self) -> bool {
+        for name in &self.unreachable {
+            let name = name.replace(char::is_control, "?");
+            output::note(format_args!("warning: {name} could not be asked, so its records are missing"));
+        }
+        !self.unreachable.is_empty()
+    }
+}
+
+fn failure(what: &str, fault: &Fault) -> Failure {
+    let (exit, remedy) = match fault.code {
+        FaultCode::Unreachable | FaultCode::Busy => {
+            (Exit::Unreachable, "try again; `lineside status` shows the cluster's health")
+        }
+        FaultCode::MethodNotFound => {
+            (Exit::Failure, "`lineside records` lists the records; a gateway of an earlier release has none")
+        }
+        _ => (Exit::Failure, ""),
+    };
+    Failure::new(exit, what, &fault.message, remedy)
+}
