@@ -31,7 +31,7 @@ use std::{
 
 use futures_util::FutureExt as _;
 use lineside_client::Client;
-use lineside_lab::{LOOK_EVERY, LocalCluster, Stage, Stop, broken_off, serving};
+use lineside_lab::{LOOK_EVERY, LocalCluster, Plan, Stage, Stop, broken_off, serving};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -81,7 +81,9 @@ pub(crate) fn run(options: &Options) -> Outcome {
     check_free(options.http)?;
     let mut progress = Progress::start(false);
     let programs = lab::programs(options.onnxruntime.as_deref(), &mut progress)?;
-    lineside_lab::run("the demo", PLAN, programs.clone(), progress, async |stage| {
+    // An upload in the web UI needs model distribution, which slows the loading of a language model.
+    let plan = Plan { shares: !options.exit, ..PLAN };
+    lineside_lab::run("the demo", plan, programs.clone(), progress, async |stage| {
         let Stage { cluster, stop, progress } = stage;
         progress.step("starting a second site");
         let _site = tokio::select! {
