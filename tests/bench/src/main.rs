@@ -12,6 +12,7 @@
 //! cargo run --profile dist -p lineside-bench -- failover   what a lost server costs callers, beside nginx
 //! cargo run --profile dist -p lineside-bench -- json       reading a tensor from JSON, beside serde_json
 //! cargo run --profile dist -p lineside-bench -- start      cold start, forming a cluster, memory
+//! cargo run --profile dist -p lineside-bench -- station    from trigger to result, the cost of recording, searches
 //! ```
 //!
 //! Systems run in turn, A B B A, in one invocation, so that a machine whose speed drifts treats both alike; a system
@@ -35,6 +36,7 @@ mod latency;
 mod member;
 mod rpc;
 mod start;
+mod station;
 mod table;
 
 use std::process::ExitCode;
@@ -72,6 +74,8 @@ enum What {
     Json(json::Args),
     /// Cold start, forming a cluster of three, memory
     Start(start::Args),
+    /// From a trigger to its result, what recording costs, and searches in a million records
+    Station(station::Args),
     /// A server of one of the measured systems, in a process of its own
     #[command(hide = true)]
     Serve(children::ServeArgs),
@@ -94,6 +98,7 @@ fn main() -> ExitCode {
         What::Failover(args) => failover::run(&args),
         What::Json(args) => json::run(&args),
         What::Start(args) => start::run(&args),
+        What::Station(args) => station::run(&args),
         What::Serve(args) => children::serve(&args),
     };
     match ended {
