@@ -104,6 +104,8 @@ fn dispatched(call: &Call<'_>) -> Outcome {
         Method::ModelsLoad | Method::ModelsUnload => drop(params.read::<ChangeParams>()?),
         Method::ModelsStatistics => drop(params.read::<StatisticsParams>()?),
         Method::Jobs(call) => drop(call.read(params.read()?)?),
+        Method::Records(method) => drop(method.read(&params)?),
+        Method::Manage(method) => drop(method.read(&params)?),
         Method::RequestsGet => drop(params.read::<ById>()?),
         Method::Member(_) => {
             let _: OfMember = params.read()?;

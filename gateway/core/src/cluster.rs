@@ -16,7 +16,7 @@ use lineside_wire::{
 use serde::Serialize;
 use tokio::{sync::watch, time::Instant};
 
-use crate::health::Check;
+use crate::{health::Check, management::Management};
 
 /// The cluster as the gateway sees it: a pool of nodes in production, a fake in tests. Futures end at the deadline they
 /// are given.
@@ -243,6 +243,11 @@ pub trait Administration {
         })
     }
 
+    /// The API keys and model versions of the cluster, where this gateway can manage them.
+    fn management(&self) -> Option<&dyn Management> {
+        None
+    }
+
     /// The log of this process, where it can be changed while it runs.
     fn log(&self) -> Option<Arc<dyn LogControl>> {
         None
@@ -282,6 +287,17 @@ pub trait ModelUpload: Send {
     /// # Errors
     /// They cannot be kept.
     fn write(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<(), Fault>>;
+
+    /// Takes the next bytes of a file that goes with it, such as `model.toml` or `labels.txt`.
+    ///
+    /// # Errors
+    /// No such file can go with a model, or they cannot be kept.
+    fn attach(&mut self, name: String, bytes: Bytes) -> BoxFuture<'_, Result<(), Fault>> {
+        let _ = (name, bytes);
+        Box::pin(async {
+            Err(Fault::new(FaultCode::InvalidRequest, "this gateway takes one file per upload"))
+        })
+    }
 
     /// All of it is there: the models of its steps, if it is a pipeline. The caller needs the right to each.
     ///

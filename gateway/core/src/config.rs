@@ -39,7 +39,8 @@ pub enum ModelControl {
 }
 
 /// Where the certificate for HTTPS comes from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Tls {
     /// Nowhere: there is no HTTPS.
     Off,

@@ -15,6 +15,9 @@ mod language;
 #[path = "../gateway/line.rs"]
 mod line;
 #[allow(dead_code, reason = "the gateway's own tests use all of it")]
+#[path = "../gateway/manage.rs"]
+mod manage;
+#[allow(dead_code, reason = "the gateway's own tests use all of it")]
 #[path = "../gateway/mesh.rs"]
 mod mesh;
 #[allow(dead_code, reason = "the gateway's own tests use all of it")]

@@ -18,6 +18,7 @@ use lineside_client::{
 use lineside_gateway::{
     Administration, Change, Check, InferenceBackend, Invitation, JobBackend, LogControl, Membership,
     MembershipReport, ModelRegistry, ModelUpload, Order, Sessions, Telemetry, TrustReport,
+    management::Management,
 };
 use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
 use lineside_wire::{
@@ -247,6 +248,10 @@ impl Administration for ClusterBackend {
         Box::pin(self.operators.invite(role, name, self.local.state().address))
     }
 
+    fn management(&self) -> Option<&dyn Management> {
+        Some(self)
+    }
+
     fn log(&self) -> Option<Arc<dyn LogControl>> {
         self.log.clone()
     }
@@ -374,7 +379,7 @@ impl ClusterBackend {
     }
 
     /// Asks nodes the same, side by side; one answer each, in their order.
-    async fn ask_all<P: Serialize + Clone, R: DeserializeOwned>(
+    pub(crate) async fn ask_all<P: Serialize + Clone, R: DeserializeOwned>(
         &self,
         nodes: &[Target],
         method: &'static str,

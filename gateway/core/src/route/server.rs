@@ -69,4 +69,14 @@ pub(super) const OPERATIONS: &[Operation] = &[
         ])
         .also(&[(304, "The client's cached copy is current.")])
         .refuses(&[404]),
+    Operation::post(Endpoint::Login, "login", "Server", "logIn", &["/v1/login"])
+        .says(
+            "Log in to the web UI",
+            "Exchanges the single-use code of `lineside login` for a key in the operator role, which only this \
+             gateway accepts.",
+        )
+        .public()
+        .takes(&[(JSON, "LoginCode")])
+        .gives(&[(JSON, "LoginSession")])
+        .refuses(&[401, 403]),
 ];
