@@ -1,0 +1,45 @@
+/**
+ * Makes README's screenshot from the running demo: `just screenshot`.
+ *
+ * Needs what tests/page/run needs, and pngquant.
+ */
+
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { writeFileSync } from "node:fs";
+import { createRequire } from "node:module";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+
+import { ROOT, until } from "./cluster.js";
+
+const { chromium } = createRequire(join(ROOT, "target/page-modules/package.json"))("playwright-core");
+
+const VIEWPORT = { width: 1280, height: 824 };
+/** Enough bad parts to fill the view. */
+const PARTS = 8;
+
+const executablePath = process.env.CHROMIUM ?? execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
+const browser = await chromium.launch({ executablePath, args: ["--disable-background-networking", "--disable-component-update"] });
+// Outside the repository, the demo finds no language model to load.
+const demo = spawn(process.env.LINESIDE ?? join(ROOT, "target/debug/lineside"), ["demo"], { cwd: tmpdir(), stdio: ["ignore", "inherit", "pipe"] });
+const ended = once(demo, "exit");
+let progress = "";
+demo.stderr.on("data", (text) => (progress += text)).pipe(process.stderr);
+try {
+  const [link] = await until("the login link", () => /http:\/\/\S+#code=\S+(?=\n)/.exec(progress));
+  const page = await browser.newPage({ viewport: VIEWPORT, locale: "en-GB", reducedMotion: "reduce" });
+  await page.goto(link);
+  await page.getByRole("button", { name: "Log out" }).waitFor();
+  await page.evaluate(() => (location.hash = "parts?verdict=nok"));
+  const showNew = page.getByRole("button", { name: "Show new parts" });
+  await page.locator("a.part").first().waitFor();
+  while ((await page.locator("a.part").count()) < PARTS) await showNew.click();
+  await page.mouse.move(0, 0);
+  await page.waitForFunction(() => [...document.querySelectorAll("a.part")].every((part) => part.querySelector("svg.boxes rect")));
+  const input = await page.screenshot();
+  writeFileSync(join(ROOT, "docs/page.png"), execFileSync("pngquant", ["--nofs", "--speed", "1", "--strip", "64", "-"], { input }));
+} finally {
+  demo.kill();
+  await Promise.all([ended, browser.close()]);
+}
