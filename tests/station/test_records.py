@@ -60,7 +60,8 @@ def field(number, content):
 
 
 def test_each_route_gives_one_record_with_the_image_as_it_came(line, records):
-    images = {route: photo(number) for number, route in enumerate(["query", "header", "form", "json-rpc", "job"])}
+    # A file in a folder has no part number.
+    images = {route: photo(number) for number, route in enumerate(["query", "header", "form", "json-rpc", "job", None])}
     line.call(f"{PREDICT}?part=query", images["query"])
     line.post(PREDICT, images["header"], {"X-Lineside-Part": "header"})
     head = b'--cut\r\nContent-Disposition: form-data; name="%s"\r\n\r\n'
@@ -69,7 +70,6 @@ def test_each_route_gives_one_record_with_the_image_as_it_came(line, records):
     params = {"model": "reader", "image": base64.b64encode(images["json-rpc"]).decode(), "part": "json-rpc"}
     line.call("/rpc", {"jsonrpc": "2.0", "id": 1, "method": "predict", "params": params})
     line.post(PREDICT, images["job"], {"X-Lineside-Part": "job", "Prefer": "respond-async"})
-    images[None] = photo(9)
     (line.data_dir.parent / "folder/part.png").write_bytes(images[None])
 
     line.wait_until(lambda: images.keys() <= {record["part"] for record in records.all(model="reader")})

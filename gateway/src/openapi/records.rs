@@ -6,6 +6,8 @@ use super::document::parameter;
 
 pub(super) fn schemas() -> Value {
     let mut all = lineside_gateway_records::schemas();
+    // A query has them as one text.
+    all.as_object_mut().expect("schemas are an object").remove("RecordVerdicts");
     all["Correction"] = json!({
         "type": "object",
         "required": ["verdict"],
