@@ -49,7 +49,7 @@ pub enum LabelledBy {
 /// The reason why an image has no training label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Unlabelled {
-    /// The verdict is unsure or an error, and was not corrected.
+    /// The verdict is unsure, an error or missing, and was not corrected.
     NoVerdict,
     /// The record has no prediction of this kind, or only a part of it.
     IncompletePrediction,
@@ -68,7 +68,7 @@ pub enum Unlabelled {
 impl fmt::Display for Unlabelled {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NoVerdict => "the verdict is unsure or an error",
+            Self::NoVerdict => "the verdict is unsure, an error or missing",
             Self::IncompletePrediction => "the prediction is missing or truncated",
             Self::Contradiction => "the labels do not explain the verdict",
             Self::ClassUnknown => "corrected without a label",

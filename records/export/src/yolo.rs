@@ -56,7 +56,7 @@ impl Labeller {
             }
         }
         let mut label = String::new();
-        for (name, entry) in self.boxes(record)? {
+        for (name, entry) in self.boxes(record, size)? {
             let id = self.id(name, &entry["index"]).ok_or(Unlabelled::ClassConflict)?;
             let [x, y, width, height] =
                 shares(&entry["box"], size).ok_or(Unlabelled::IncompletePrediction)?;
@@ -67,13 +67,15 @@ impl Labeller {
     }
 
     /// The predicted boxes that agree with the verdict.
-    fn boxes<'a>(&self, record: &'a Record) -> Result<Vec<(String, &'a Value)>, Unlabelled> {
+    fn boxes<'a>(&self, record: &'a Record, size: [u32; 2]) -> Result<Vec<(String, &'a Value)>, Unlabelled> {
         let verdict = decided(record)?;
         let whole = record.prediction.as_ref().filter(|prediction| prediction["truncated"] != true);
         let entries = whole.and_then(|prediction| prediction["boxes"].as_array());
         let named =
             entries.and_then(|entries| entries.iter().map(|entry| Some((name_of(entry)?, entry))).collect());
         let mut boxes: Vec<_> = named.ok_or(Unlabelled::IncompletePrediction)?;
+        // A box without area shows nothing, and explains no verdict.
+        boxes.retain(|(_, entry)| shares(&entry["box"], size).is_some());
         let is_explained = match verdict {
             Verdict::Ok if self.model.ok_labels.is_none() => boxes.is_empty(),
             Verdict::Ok => {
@@ -182,6 +184,18 @@ mod tests {
             let label = detector(ok_labels).label(&record, [200, 100]).map(|labelled| labelled.label);
             assert_eq!(label, expected.map(str::to_owned), "{record:?}");
         }
+    }
+
+    #[test]
+    fn a_box_without_area_is_left_out_and_fails_no_part() {
+        let label = |corners: &[[i32; 4]]| {
+            let boxes: Vec<_> =
+                corners.iter().map(|at| json!({"label": "pore", "index": 1, "box": at})).collect();
+            let record = record(json!({"verdict": "nok", "prediction": {"boxes": boxes}}));
+            detector(&[]).label(&record, [200, 100]).map(|labelled| labelled.label)
+        };
+        assert_eq!(label(&[[7, 0, 7, 9], [0, 10, 40, 50]]), Ok(PORE.to_owned()));
+        assert_eq!(label(&[[7, 0, 7, 9]]), Err(Unlabelled::Contradiction));
     }
 
     #[test]

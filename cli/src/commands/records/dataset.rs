@@ -81,6 +81,12 @@ async fn describe(source: &Source<'_>, kind: Kind, name: &str) -> Result<Model, 
         return Err(Failure::new(Exit::Failure, format!("{name} has no YOLO labels"), why, "export folders"));
     }
     let output = task.output.clone().unwrap_or_default();
+    let is_classifier = task.kind == task_kind::IMAGE_CLASSIFICATION;
+    if kind == Kind::Folders && !is_classifier && output.verdicts.is_empty() {
+        let what = format!("{name} has no classes for folders");
+        let why = "it is no classifier, and has no verdict";
+        return Err(Failure::new(Exit::Failure, what, why, "for a detector, export yolo"));
+    }
     let (ok_labels, is_whole) = strings(&task, OK_LABELS_KEY);
     // An empty list is not among the settings.
     let is_empty = !output.verdicts.is_empty()
@@ -90,7 +96,7 @@ async fn describe(source: &Source<'_>, kind: Kind, name: &str) -> Result<Model, 
         labels: strings(&task, "predict.labels").0,
         label_count: output.labels as usize,
         ok_labels: (is_whole || is_empty).then_some(ok_labels),
-        is_classifier: task.kind == task_kind::IMAGE_CLASSIFICATION,
+        is_classifier,
     })
 }
 
