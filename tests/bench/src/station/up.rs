@@ -1,6 +1,6 @@
 //! `lineside up` with the sample pipeline, and a key that reads its records.
 
-use std::{fs, net::SocketAddr, time::SystemTime};
+use std::{fs, net::SocketAddr, os::unix::fs::DirBuilderExt as _, time::SystemTime};
 
 use anyhow::{Context as _, ensure};
 use lineside_lab::{
@@ -35,6 +35,7 @@ impl Up {
         }
         let (config, models, data) = (path("lineside.toml"), path("models"), path("data"));
         fs::write(&config, settings)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&data)?;
         let library = bench.library.display().to_string();
         let arguments = [
             ["up", "--no-mdns"],
