@@ -44,8 +44,9 @@ fn every_key_of_the_sample_is_one_that_can_be_set() {
     };
     let lines: Vec<_> = in_repository("deploy/config/model.toml").lines().map(set).collect();
     let mut settings = parse(&lines.join("\n"));
-    // The one example that needs another key.
+    // The two examples that need another key.
     settings.queue.priority_levels = 1;
+    settings.rollout = parse("rollout = \"50%\"").rollout;
     assert_eq!(settings.check(None), Ok(()));
     assert_eq!(section::<Predict>(&settings).verdict.unwrap().ok, ["good"]);
     assert_eq!(settings.sequence.unwrap().states.len(), 1);
