@@ -6,7 +6,7 @@ check: fmt deny alerts
     target/debug/lineside runtime install
     # By itself: models yield to all else that computes, and some stories count what nodes get done.
     cargo test --workspace
-    tests/side-by-side "brokers engine netns client" "lint real package page compat upstreams wasm station released"
+    tests/side-by-side "brokers engine netns client records access" "lint real package page compat upstreams wasm station released"
 
 # Formatting.
 fmt:
@@ -105,6 +105,22 @@ station *args="":
     cargo test --workspace --no-run --quiet
     LINESIDE_STATION_TRIGGERS=2000 tests/station/run {{args}}
 
+# `lineside records` and `models compare` on real members. Arguments go to pytest.
+records *args="":
+    cargo test --workspace --no-run --quiet
+    tests/records/run {{args}}
+
+# Logins, API keys through the API, uploads and rollbacks by an operator. Arguments go to pytest.
+access *args="":
+    cargo test --workspace --no-run --quiet
+    tests/access/run {{args}}
+
+# README's screenshot, from the running demo. Needs Chromium and pngquant.
+screenshot:
+    cargo test --workspace --no-run --quiet
+    tests/page/modules >/dev/null
+    node tests/page/screenshot.js
+
 # The Python client and the QUIC example, against a cluster that loses a gateway. Arguments go to pytest.
 client *args="":
     cargo test --workspace --no-run --quiet
@@ -148,7 +164,7 @@ sample-models:
     python3 -B models/make.py
     python3 -B models/make.py --check
 
-# Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), latency, pipeline, rpc, gateway, forms, engine, generate, jobs, copies, failover, upstreams, json or start; see docs/reference/benchmarks.md.
+# Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), latency, pipeline, rpc, gateway, forms, engine, generate, station, jobs, copies, failover, upstreams, json or start; see docs/reference/benchmarks.md.
 bench what="table" *args="":
     cargo build --profile dist -p lineside -p lineside-bench
     {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "latency" { "tests/bench/peers/latency" } else if what == "pipeline" { "tests/bench/peers/pipeline" } else if what == "upstreams" { "PYTHONPATH=tests/python python3 -B tests/bench/peers/upstreams.py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}

@@ -10,7 +10,7 @@ import time
 from typing import Any
 
 import pytest
-import yaml  # type: ignore[import-untyped]
+import yaml
 from engine import Container, Engine, output
 from harness import fetch
 

@@ -148,6 +148,7 @@ pub(crate) fn bind_gateway(
     };
     let tls = web.as_ref().map(|web| Arc::clone(&web.tls));
     let services = Services::new(Shared::with(settings::gateway_config(config, roles.node), tls, clock));
+    crate::quality::observe_requests(&services.shared);
     let server =
         GatewayServer::bind_shared(Arc::clone(&services), cluster).map_err(|error| not_serving(&error))?;
     Ok(BoundGateway { services, server, balancer, web, policy, budget, log, data_dir, calls })
