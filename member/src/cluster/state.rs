@@ -196,6 +196,11 @@ impl ClusterState {
         Arc::clone(&self.now.load().roster)
     }
 
+    /// Whether the trust list has revoked this id, be it listed or not.
+    pub(crate) fn is_revoked(&self, node: NodeId) -> bool {
+        (self.context.revoked)(node)
+    }
+
     /// Whether every member was heard of that there is; for good, once it is so.
     pub(crate) fn is_complete(&self) -> bool {
         if !self.is_complete.load(Ordering::Relaxed) {

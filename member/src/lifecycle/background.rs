@@ -118,12 +118,14 @@ impl RunningMember {
         let recorder = Recorder::new(&self.local, self.settings.clone());
         services.shared.observers.add(recorder.clone());
         self.background.spawn(Arc::clone(&recorder).run(Arc::clone(&self.local), self.discovery.clone()));
-        let directory = Arc::new(records::Directory {
+        let directory = records::Directory::new(
             recorder,
-            own: self.local.state().node,
-            cluster_state: Arc::clone(&self.cluster_state),
-            mesh: self.mesh.clone(),
-        });
+            self.local.state().node,
+            Arc::clone(&self.cluster_state),
+            self.mesh.clone(),
+            self.settings.borrow().data_dir().join(super::data_dir::STATE_DIRECTORY),
+        );
+        self.background.spawn(Arc::clone(&directory).follow_gateways());
         services.set_records(&directory);
         drop(self.service.records.set(Arc::downgrade(&directory)));
         self.records = Some(directory);

@@ -1,10 +1,16 @@
 //! Reads the records of the whole cluster, for this member's gateway and for commands, and serves its own to the others.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use lineside_certs::roles;
+use lineside_disk::FileWorker;
 use lineside_gateway::{
     records::{Counted, Found, RecordBackend, RecordsClient, Request, unknown_record},
     worker_pool,
@@ -14,9 +20,12 @@ use lineside_records::{Page, RecordId, Series, Store, StoreError};
 use lineside_wire::{Empty, Fault, FaultCode, MemberRow, NodeId, PayloadBuilder, Standing, decode_part};
 use prometheus_client::registry::Registry;
 use serde::Serialize;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Recorder;
+use super::{
+    Recorder,
+    gateways::{self, KnownGateways},
+};
 use crate::cluster::state::ClusterState;
 
 /// Longest wait for a member's page or counts. A search takes a fraction of it, and the others' results wait this long
@@ -29,11 +38,18 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 /// The usual length of a record as JSON, by which a page is written in the worker pool or not.
 const RECORD_BYTES: usize = 1 << 10;
 
+/// How often the gateways of the member list are noted.
+const NOTE_INTERVAL: Duration = Duration::from_secs(1);
+
+const DAY_S: u64 = 24 * 3600;
+
 pub(crate) struct Directory {
     pub(crate) recorder: Arc<Recorder>,
-    pub(crate) own: NodeId,
-    pub(crate) cluster_state: Arc<ClusterState>,
-    pub(crate) mesh: Mesh,
+    own: NodeId,
+    cluster_state: Arc<ClusterState>,
+    mesh: Mesh,
+    gateways: ArcSwap<KnownGateways>,
+    gateways_file: PathBuf,
 }
 
 /// Answers `records.query` and `records.forward`.
@@ -57,6 +73,49 @@ pub(crate) fn serve(directory: Arc<Directory>, call: Incoming) -> Served {
 }
 
 impl Directory {
+    /// Reads the known gateways from the state directory.
+    pub(crate) fn new(
+        recorder: Arc<Recorder>,
+        own: NodeId,
+        cluster_state: Arc<ClusterState>,
+        mesh: Mesh,
+        state_directory: PathBuf,
+    ) -> Arc<Self> {
+        let mut gateways_file = state_directory;
+        gateways_file.push(gateways::FILE);
+        let known = KnownGateways::read(&gateways_file).unwrap_or_else(|error| {
+            tracing::warn!(%error, path = %gateways_file.display(), "gateways that are away are forgotten");
+            KnownGateways::default()
+        });
+        let gateways = ArcSwap::from_pointee(known);
+        Arc::new(Self { recorder, own, cluster_state, mesh, gateways, gateways_file })
+    }
+
+    /// Keeps the known gateways current, and on disk. Never returns.
+    pub(crate) async fn follow_gateways(self: Arc<Self>) -> &'static str {
+        let (worker, mut written) = (FileWorker::default(), self.gateways.load_full());
+        loop {
+            let (is_on, days_max) = self.recorder.cluster_settings();
+            let today = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / DAY_S;
+            let mut known = KnownGateways::clone(&self.gateways.load());
+            // A cluster that never recorded needs no file.
+            if is_on || !known.is_empty() {
+                known.note(self.cluster_state.roster().rows(), self.own, today);
+            }
+            known.forget(|node| self.cluster_state.is_revoked(node), days_max, today);
+            let known = Arc::new(known);
+            self.gateways.store(Arc::clone(&known));
+            if known != written {
+                let (list, path) = (Arc::clone(&known), self.gateways_file.clone());
+                match worker.run(move || list.write(&path).map_err(|error| error.to_string())).await {
+                    Ok(()) => written = known,
+                    Err(error) => tracing::debug!(%error, "the known gateways are not saved yet"),
+                }
+            }
+            sleep(NOTE_INTERVAL).await;
+        }
+    }
+
     async fn ask_here(&self, request: &Request, deadline: Instant) -> Result<Bytes, Fault> {
         let store = self.recorder.store().map_err(|why| Fault::new(FaultCode::Unreachable, why))?;
         let read = read(store, request.clone(), self.recorder.is_recording());
@@ -105,7 +164,8 @@ impl Directory {
             let response = response.inspect_err(log).ok();
             (name, response)
         });
-        let responses = join_all(asked).await;
+        let mut responses = join_all(asked).await;
+        responses.extend(self.gateways.load().unlisted(roster.rows()).into_iter().map(|name| (name, None)));
         let bytes = responses.iter().filter_map(|(_, json)| json.as_ref()).map(Bytes::len).sum();
         worker_pool::run(bytes, move || json(&merge(responses))).await
     }

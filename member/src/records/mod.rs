@@ -8,6 +8,7 @@
 
 mod directory;
 mod entries;
+mod gateways;
 mod metrics;
 mod recorder;
 

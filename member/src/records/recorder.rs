@@ -114,6 +114,13 @@ impl Recorder {
             || config.stations.iter().any(|station| station.record && is_here(station))
     }
 
+    /// Whether the settings ask for records on any member, and for how many days they are kept.
+    pub(super) fn cluster_settings(&self) -> (bool, u32) {
+        let config = self.config.borrow();
+        let is_on = !config.records.models.is_empty() || config.stations.iter().any(|station| station.record);
+        (is_on, config.records.days_max)
+    }
+
     fn needs_opening(&self) -> bool {
         // Earlier records stay searchable, and expire, after recording is switched off.
         self.store.get().is_none() && (self.has_earlier_records || self.is_recording())
