@@ -326,7 +326,8 @@ mod tests {
         assert!(details.contains("# version 1: ") && details.contains(", opset ai.onnx "), "{details}");
         assert!(
             details.contains(
-                "\nversions = \"latest\"\ncopies = 0\nplace = \"\"\nrollout = \"\"\n\n[instances]\n"
+                "\nversions = \"latest\"\ncopies = 0\nplace = \"\"\nrollout = \"\"\n\
+                 # rollout_nok_difference: not compared\n\n[instances]\n"
             ),
             "{details}"
         );
