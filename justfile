@@ -153,7 +153,7 @@ release:
 
 # The fuzz targets, a minute each. Needs cargo-fuzz and a nightly toolchain.
 fuzz seconds="60":
-    cd tests/fuzz && for target in frame message serve token identity enrolment jsonrpc oip openai upstream prediction model gguf table bmp tool_calls pipeline wasm_result modbus camera; do seeds=seeds/$(echo $target | sed s/serve/frame/); mkdir -p corpus/$target && cargo +nightly fuzz run --fuzz-dir . $target corpus/$target $seeds -- -max_total_time={{seconds}} || exit 1; done
+    cd tests/fuzz && for target in frame message serve token identity enrolment jsonrpc oip openai upstream prediction model gguf table bmp tool_calls pipeline wasm_result modbus camera records; do seeds=seeds/$(echo $target | sed s/serve/frame/); mkdir -p corpus/$target && cargo +nightly fuzz run --fuzz-dir . $target corpus/$target $seeds -- -max_total_time={{seconds}} || exit 1; done
 
 # Fetches published models into models/real, a repository to serve (380 MB). Arguments name some of them.
 models *args="":

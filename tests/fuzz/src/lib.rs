@@ -9,6 +9,7 @@ mod mesh;
 mod node;
 mod parts;
 mod prediction;
+mod records;
 mod station;
 mod wire;
 
@@ -17,6 +18,7 @@ pub use gateway::{jsonrpc, oip};
 pub use mesh::serve;
 pub use node::{bmp, gguf, model, pipeline, table, tool_calls};
 pub use prediction::prediction;
+pub use records::records;
 pub use station::{camera, modbus};
 pub use wire::{frame, message};
 
