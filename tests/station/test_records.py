@@ -179,7 +179,7 @@ def test_any_gateway_searches_the_cluster_and_names_who_is_missing(models, tmp_p
 def test_a_gateway_that_left_is_named_after_a_restart_until_it_is_revoked(models, tmp_path):
     with Line(tmp_path, [EVERY_MODEL], models=models) as line:
         records = Records.with_new_key(line)
-        paint = Member(tmp_path, "paint", role="gateway", binary=PROGRAM)
+        paint = Member(tmp_path, "paint", models=models, binary=PROGRAM)
         paint.join_token = line.command("token", "create")["token"]
         known = line.data_dir / "state/record-gateways.json"
         with paint:
