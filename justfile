@@ -148,7 +148,7 @@ release:
     cargo run --release -- demo --exit
     BINARY=target/release/lineside tests/package/run
     BINARY=target/release/lineside tests/wasm/run
-    tests/release/run containers reproducible source
+    tests/release/run containers reproducible source arm
     {{ just_executable() }} bench gateway --instructions --check
 
 # The fuzz targets, a minute each. Needs cargo-fuzz and a nightly toolchain.
