@@ -239,7 +239,8 @@ async fn a_program_hands_in_a_job_goes_away_and_gets_its_answer() {
 
 #[tokio::test]
 async fn a_revoked_key_has_no_job_waiting_any_more() {
-    let floor = Floor::founded(&["add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    let mut floor = Floor::founded(&["add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    floor.formed().await;
     let made = floor.lineside("press", &["keys", "create", "--name", "camera"]).await;
     let key = made.stdout.split_whitespace().next().unwrap_or_else(|| panic!("{made:?}")).to_owned();
     let mut http = floor.http("press");
@@ -271,6 +272,7 @@ async fn a_revoked_key_has_no_job_waiting_any_more() {
 async fn who_was_off_for_a_month_runs_nothing_twice() {
     const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
     let mut floor = Floor::founded(&["slow-add"], Plan::up("press").set("jobs.disk_free_percent", 0)).await;
+    floor.formed().await;
     let mut http = floor.http("press");
     let mut slow = async |about: Duration| {
         let addends = Addends::new(2.0, 3.0).slowly(about);
