@@ -1,11 +1,13 @@
-"""The archive for aarch64 under qemu-user, which shows neither speed nor Arm's weaker ordering of memory."""
+"""The packages for aarch64 under qemu-user, which shows neither speed nor Arm's weaker ordering of memory."""
 
+import json
 import os
 import pathlib
-import shutil
 import subprocess
+import sys
 
 import pytest
+from engine import output
 from harness import ROOT, Member, copy_models
 
 PACKAGES = pathlib.Path(os.environ["PACKAGES"])
@@ -27,11 +29,22 @@ CPU revision\t: 3
 """
 
 
+def package(pattern: str) -> pathlib.Path:
+    return next(PACKAGES.glob(pattern))
+
+
 @pytest.fixture(scope="module")
-def binary(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
-    """The archive's binary. The kernel hands it to qemu, also when it starts itself to validate a model."""
+def home(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
+    """Has the image's files in `root`."""
     home = tmp_path_factory.mktemp("arm")
-    shutil.copytree("/usr/aarch64-linux-gnu/lib", home / "root/lib")
+    output("skopeo", "--insecure-policy", "copy", f"oci-archive:{package('*-aarch64.image.tar')}", f"oci:{home}/layout:image")
+    output("umoci", "raw", "unpack", "--rootless", "--image", f"{home}/layout:image", home / "root")
+    return home
+
+
+@pytest.fixture(scope="module")
+def binary(home: pathlib.Path) -> pathlib.Path:
+    """The archive's binary, on the image's libraries. The kernel hands it to qemu, also when it starts itself."""
     # ONNX Runtime crashes on the description of an x86 processor.
     home.joinpath("root/proc").mkdir()
     home.joinpath("root/proc/cpuinfo").write_text("".join(CORE.format(core) for core in range(os.cpu_count() or 1)))
@@ -45,7 +58,7 @@ def binary(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
     subprocess.run(["mount", "-t", "binfmt_misc", "none", formats], check=True)
     formats.joinpath("register").write_text(f":aarch64:M::{MAGIC}:{MASK}:{emulator}:")
 
-    subprocess.run(["tar", "--extract", "--file", next(PACKAGES.glob("*-aarch64.tar.xz")), "--directory", home], check=True)
+    output("tar", "--extract", "--file", package("*-aarch64.tar.xz"), "--directory", home)
     unpacked = next(home.glob("lineside-*/lineside"))
     assert "AArch64" in subprocess.check_output(["readelf", "--file-header", unpacked], text=True)
     return unpacked
@@ -53,6 +66,19 @@ def binary(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
 
 def test_the_binary_starts(binary: pathlib.Path) -> None:
     assert subprocess.check_output([binary, "--version"], text=True).startswith("lineside ")
+
+
+def test_the_other_packages_are_for_arm_and_hold_the_same_programs(binary: pathlib.Path, home: pathlib.Path) -> None:
+    assert json.loads(output("skopeo", "inspect", f"oci:{home}/layout:image"))["Architecture"] == "arm64"
+    assert output("dpkg-deb", "--field", package("*_arm64.deb"), "Architecture") == "arm64\n"
+    output("dpkg-deb", "--extract", package("*_arm64.deb"), home / "debian")
+    for program in [binary, next(binary.parent.glob("libonnxruntime.so.*"))]:
+        for root in ["root", "debian"]:
+            output("cmp", program, home / root / "usr/lib/lineside" / program.name)
+
+    pip = [sys.executable, "-m", "pip", "install", "--no-index", "--no-deps", "--platform=manylinux_2_28_aarch64"]
+    output(*pip, f"--target={home}/wheel", package("*_aarch64.whl"))
+    output("cmp", binary, home / "wheel/bin/lineside")
 
 
 def test_an_arm_member_joins_an_x86_one_and_its_model_answers(binary: pathlib.Path, tmp_path: pathlib.Path) -> None:
