@@ -3,11 +3,14 @@
 import json
 import os
 import pathlib
+import re
 import subprocess
 import sys
 
 from harness import Member
 from machine import PACKAGES, ip
+
+LINK = re.compile(r"\]\(([^#):]+)[#)]")
 
 
 class InstalledMember(Member):
@@ -35,3 +38,8 @@ def test_the_wheel_gives_a_verdict_from_an_environment_that_is_not_activated(tmp
         shown = subprocess.check_output([member.binary, "runtime", "show", "-o", "json"], env=member.environment())
         assert pathlib.Path(json.loads(shown)["path"]).is_relative_to(venv)
     assert next(venv.glob("lib/*/site-packages/lineside-*.dist-info/licenses/crates.txt")).stat().st_size
+
+    manual = venv / "share/lineside/manual"
+    links = [page.parent / path for page in manual.rglob("*.md") for path in LINK.findall(page.read_text())]
+    assert len(links) > 200 and [link for link in links if not link.exists()] == []
+    assert manual.joinpath("repository/models/samples/surface-defects/scratch-00.png").exists()
