@@ -35,8 +35,9 @@ CONTAINER = {
     "ExposedPorts": {"7443/udp": {}, "8080/tcp": {}},
     "StopSignal": "SIGTERM",
     "Healthcheck": {
-        # Not `status`, which fails on every member as soon as any one is down.
-        "Test": ["CMD", "/usr/bin/lineside", "members", "--connect", "127.0.0.1"],
+        # Not `status`, which fails on every member as soon as any one is down. The data directory names the member's
+        # address, whatever it listens on. Without the settings file, whose seeds would respond in its place.
+        "Test": ["CMD", "/usr/bin/lineside", "members", "--config", "/dev/null"],
         "Interval": 10 * SECOND_NS,
         "Timeout": 10 * SECOND_NS,
         "StartPeriod": 60 * SECOND_NS,

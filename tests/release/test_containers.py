@@ -17,6 +17,7 @@ from harness import fetch
 PACKAGES = pathlib.Path(os.environ["PACKAGES"])
 SAMPLES = "/usr/share/lineside/samples"
 VERDICT_WITHIN_S = 60
+PROBES = ["startupProbe", "livenessProbe", "readinessProbe"]
 
 
 def package(pattern: str) -> pathlib.Path:
@@ -68,6 +69,20 @@ def test_the_image_gives_a_verdict_and_keeps_its_identity(engine: Engine) -> Non
         assert alone.start().lineside("certs", "show") == identity
 
 
+def test_the_health_check_asks_this_member_whatever_its_settings(engine: Engine, tmp_path: pathlib.Path) -> None:
+    seed, address = str(engine.subnet[3]), str(engine.subnet[4])
+    tmp_path.chmod(0o755)
+    tmp_path.joinpath("lineside.toml").write_text(f'member.seeds = ["{seed}"]\ngateway.keys = "required"\n')
+    with Container(engine, "seed", seed, ["up"]) as first:
+        token = first.lineside("token", "create").split()[-1]
+        moved = Container(engine, "moved", address, ["up", f"--join={token}", f"--listen={address}:7500"])
+        moved.mounts["/etc/lineside"] = tmp_path
+        with moved:
+            moved.signal("STOP")
+            assert not moved.is_ready(), "the seed must not respond in its place"
+            moved.signal("CONT")
+
+
 def test_the_members_of_the_compose_file_join_and_fail_over(engine: Engine) -> None:
     def service(name: str, **variables: str) -> Container:
         described = compose(**variables)["services"][name]
@@ -112,6 +127,20 @@ def test_the_ca_host_runs_one_member_and_only_it_may_create_a_cluster() -> None:
         assert term == {"matchFields": [{"key": "metadata.name", "operator": operator, "values": ["north"]}]}
 
 
+@pytest.mark.parametrize(
+    ("value", "scheme"),
+    [
+        ("settings=[gateway]\ntls_only = true", "HTTPS"),
+        ("settings=gateway.tls_only=true", "HTTPS"),
+        ("settings=[gateway]\n#tls_only = true\ntls_only = false", "HTTP"),
+        ("probeScheme=HTTPS", "HTTPS"),
+    ],
+)
+def test_the_probes_use_https_where_gateways_reject_http(value: str, scheme: str) -> None:
+    (described,) = chart(value)["line-member"]["spec"]["template"]["spec"]["containers"]
+    assert [described[probe]["httpGet"]["scheme"] for probe in PROBES] == [scheme] * 3
+
+
 def pod(engine: Engine, spec: Any, node: str, address: str, volumes: dict[str, pathlib.Path]) -> Container:
     """What a kubelet makes of a pod's arguments, variables and mounts."""
     (described,) = spec["containers"]
@@ -135,6 +164,12 @@ def test_the_pods_of_the_chart_join_with_tokens_from_the_secret(engine: Engine, 
 
     with pod(engine, ca_host, "north", str(engine.subnet[21]), volumes) as north:
         assert '"17s"' in north.lineside("config", "show")
+        # With caHost emptied, it starts like the others, without a token, and stays the CA host.
+        north.stop()
+        (described,) = chart("caHost=")["line-member"]["spec"]["template"]["spec"]["containers"]
+        north.arguments = [word.replace("$(NODE_NAME)", "north") for word in described["args"]]
+        north.start()
+
         south = pod(engine, member, "south", str(engine.subnet[22]), volumes)
         # Without its token, it must not create a second cluster.
         assert subprocess.run(south.command_line(), capture_output=True, timeout=60).returncode == 78
@@ -146,6 +181,6 @@ def test_the_pods_of_the_chart_join_with_tokens_from_the_secret(engine: Engine, 
             south.stop()
             token.unlink()
             south.start().wait_until(lambda: south.alive() == {"north", "south"})
-            for probe in ["startupProbe", "livenessProbe", "readinessProbe"]:
+            for probe in PROBES:
                 path = member["containers"][0][probe]["httpGet"]["path"]
                 south.wait_until(functools.partial(fetch, south.http, path))

@@ -5,6 +5,7 @@ image:
   pullPolicy: IfNotPresent
 
 # The node whose member creates the cluster and is its CA host. Empty: all members join a cluster that exists.
+# Empty it once the cluster exists. Until then, upgrades restart this member at the same time as another.
 caHost: ""
 
 # The Secret with the join tokens. A token admits one member, so each key is a node's name.
@@ -19,6 +20,15 @@ tolerations: []
 dataDirectory: /var/lib/lineside-pod
 
 httpPort: 8080
+
+# HTTPS if the gateways have gateway.tls_only. Empty: HTTPS if `settings` has it. The chart cannot see pushed settings.
+probeScheme: ""
+
+# How long an upgrade waits after each member. /readyz passes once any node is ready, so allow for loading the models.
+minReadySeconds: 30
+
+# `Default` takes the node's DNS: names of cameras and upstreams then resolve without CoreDNS, those of Services do not.
+dnsPolicy: ClusterFirstWithHostNet
 
 # The text of lineside.toml, for example from: --set-file settings=plant.toml
 settings: ""

@@ -1,3 +1,5 @@
+{{- $tlsOnly := regexMatch `(?m)^[^#\n]*\btls_only\s*=\s*true` .Values.settings }}
+{{- $scheme := default (ternary "HTTPS" "HTTP" $tlsOnly) .Values.probeScheme }}
 {{- /* The CA host has a DaemonSet of its own: no other member may create a cluster when it lacks an identity. */}}
 {{- range $component := ternary (list "member") (list "ca-host" "member") (empty .Values.caHost) }}
 {{- with $ }}
@@ -10,6 +12,9 @@ metadata:
     app.kubernetes.io/name: lineside
     app.kubernetes.io/instance: {{ .Release.Name }}
 spec:
+  {{- if eq $component "member" }}
+  minReadySeconds: {{ .Values.minReadySeconds }}
+  {{- end }}
   selector:
     matchLabels:
       app.kubernetes.io/instance: {{ .Release.Name }}
@@ -25,7 +30,7 @@ spec:
     spec:
       # Members, cameras and PLCs outside Kubernetes reach it at the node's address.
       hostNetwork: true
-      dnsPolicy: ClusterFirstWithHostNet
+      dnsPolicy: {{ .Values.dnsPolicy }}
       automountServiceAccountToken: false
       # Its variables, such as LINESIDE_PORT for a Service called lineside, could be taken for settings.
       enableServiceLinks: false
@@ -62,7 +67,7 @@ spec:
           env:
             - name: NODE_NAME
               valueFrom: { fieldRef: { fieldPath: spec.nodeName } }
-            # The first interface may be one of Kubernetes' own. Here and not a flag: `token create` reads it, too.
+            # The first interface may be one of Kubernetes' own.
             - name: LINESIDE__MEMBER__ADVERTISE
               valueFrom: { fieldRef: { fieldPath: status.hostIP } }
           ports:
@@ -70,14 +75,14 @@ spec:
             - { name: members, containerPort: 7443, protocol: UDP }
           # Ten minutes to join and to load models.
           startupProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
             periodSeconds: 2
             failureThreshold: 300
           livenessProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: /readyz, port: http, scheme: {{ $scheme }} }
             periodSeconds: 5
             timeoutSeconds: 5
           resources: {{ toJson .Values.resources }}
