@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import multiprocessing
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +16,7 @@ from harness import free_port
 from lineside_client import AsyncClient, Client
 from lineside_client._failover import Request, TimeLeft
 from lineside_client._gateways import Gateways, addresses_of
+from lineside_client._pool import IN_FLIGHT_MAX
 
 TOKEN = b'data: {"model": "talk", "choices": [{"delta": {"content": "?"}}]}\n\n'
 DRAINING = {"error": {"message": "leaving", "code": "draining"}}
@@ -70,6 +72,58 @@ def test_no_task_loses_a_request_while_its_gateway_is_killed(gate):
     asyncio.run(main())
 
 
+def test_a_thousand_tasks_at_once_get_their_own_responses(press):
+    async def main():
+        async with AsyncClient(url(press), timeout=60) as client:
+            return await asyncio.gather(*(client.infer("add", addends(number)) for number in range(1000)))
+
+    assert [result["sum"].tolist() for result in asyncio.run(main())] == [[number + 2] for number in range(1000)]
+
+
+def test_a_task_waits_for_a_connection_until_its_timeout_or_a_cancellation(fake, press):
+    gateway = fake(*[hang] * IN_FLIGHT_MAX, forward(press))
+
+    async def main():
+        async with AsyncClient([gateway.url, closed_port()], discover=False, timeout=60) as client:
+            tasks = []
+            while len(gateway.requests) < IN_FLIGHT_MAX:
+                if len(tasks) == len(gateway.requests):
+                    tasks.append(asyncio.create_task(client.infer("add", addends())))
+                await asyncio.sleep(0.001)
+            with pytest.raises(lineside.DeadlineExceeded) as caught:
+                await client.infer("add", addends(), timeout=0.1)
+            assert (caught.value.executed, client.gateways[0]) == ("no", gateway.url)
+            tasks[0].cancel()
+            assert (await client.infer("add", addends()))["sum"].tolist() == [3]
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+
+    asyncio.run(main())
+
+
+def test_an_async_client_works_in_one_event_loop_after_another(press):
+    client = AsyncClient(url(press))
+    assert [asyncio.run(client.infer("add", addends()))["sum"].tolist() for _ in range(2)] == [[3], [3]]
+    asyncio.run(client.aclose())
+
+
+def test_a_forked_process_leaves_its_parent_s_connection_alone(fake, press):
+    def keep_alive(handler):
+        handler.protocol_version, handler.close_connection = "HTTP/1.1", False
+        forward(press)(handler)
+
+    gateway = fake(keep_alive)
+    with Client(gateway.url, discover=False) as client:
+        add(client)
+        child = multiprocessing.get_context("fork").Process(target=add, args=[client])
+        child.start()
+        child.join()
+        assert (child.exitcode, add(client)) == (0, 3)
+    before, forked, after = (one.client_address for one in gateway.requests)
+    assert before == after != forked
+
+
 def test_a_machine_without_power_is_left_long_before_the_timeout(fake, press):
     async def in_a_task(urls):
         async with AsyncClient(urls, discover=False, timeout=30) as client:
@@ -115,6 +169,14 @@ def test_a_private_ca_must_be_given(connect, press, ca):
     start = time.monotonic()
     error = failure(lineside.Unavailable, lambda: add(connect(url(press, "https"), timeout=30)))
     assert error.code == "UNTRUSTED" and "certs ca" in error.message and time.monotonic() - start < 20
+
+
+def test_an_untrusted_learned_gateway_does_not_hide_an_outage(press):
+    off = closed_port().replace("http", "https")
+    with Client(off, timeout=1) as client:
+        client._gateways.learn(off, [press.http], time.monotonic())
+        assert failure(lineside.Unavailable, lambda: add(client)).code == "UNREACHABLE"
+        failure(lineside.DeadlineExceeded, lambda: client.wait_job("any", timeout=1))
 
 
 def test_an_earlier_release_is_asked_for_its_member_list(connect, fake, press, create_key, caplog):

@@ -10,6 +10,7 @@ import numpy as np
 import openai
 import pytest
 import tritonclient.http as triton
+from fake import forward
 from harness import ROOT, request
 from lineside_client import Tensor
 from tritonclient.utils import np_to_triton_dtype
@@ -59,6 +60,24 @@ def test_predict_gives_boxes_anomalies_and_rows(client, press):
 
     record = {"temperature": 70, "pressure": 3}
     assert client.predict("table-classes", record).raw == press.call("/v2/models/table-classes/predict", record)
+
+
+def test_predict_sends_the_part_number(connect, fake, press):
+    gateway = fake(forward(press))
+    assert connect(gateway.url, discover=False).predict("surface-defects", SCRATCH, part="A&7/é").verdict == "NOK"
+    assert gateway.requests[0].path.endswith("/predict?part=A%267%2F%C3%A9")
+
+
+def test_numpy_values_are_sent_as_json(client):
+    record = {"temperature": np.float32(70), "pressure": np.int64(3)}
+    assert client.predict("table-classes", record) == client.predict("table-classes", {"temperature": 70, "pressure": 3})
+    job = client.submit_job("embed", {"texts": Tensor.from_list(["hot", "é"], "BYTES")})
+    assert [row["embedding"] for row in client.wait_job(job.id).output["data"]] == client.embed("embed", ["hot", "é"]).vectors
+
+
+def test_an_inference_tells_which_outputs_it_has(client):
+    result = client.infer("add", ADDENDS)
+    assert "sum" in result and "product" not in result
 
 
 def test_infer_equals_tritonclient_for_every_datatype(client, press):

@@ -48,10 +48,11 @@ class Api:
         top_k: int | None = None,
         threshold: float | None = None,
         heatmap: bool = False,
+        part: str | None = None,
         timeout: float | None = None,
     ) -> Flow[Prediction]:
         """Runs a model on an image file: its path, its bytes or the open file. A dict is JSON, for texts and tables."""
-        query = _query(top_k=top_k, threshold=threshold, heatmap="true" if heatmap else None)
+        query = _query(top_k=top_k, threshold=threshold, heatmap="true" if heatmap else None, part=part)
         request = self._request("POST", f"{_model_path(model, version)}/predict{query}", timeout, runs_model=True)
         if isinstance(image, Mapping):
             _set_json(request, image)
@@ -240,8 +241,17 @@ def _query(**values: object) -> str:
 
 
 def _set_json(request: Request, document: Mapping[str, Any]) -> None:
-    request.body = json.dumps(dict(document), allow_nan=False).encode()
+    request.body = json.dumps(dict(document), allow_nan=False, default=_plain).encode()
     request.headers["Content-Type"] = "application/json"
+
+
+def _plain(value: Any) -> Any:
+    """The JSON of tensors, of numpy's arrays and numbers, and of the elements of `BYTES`."""
+    if isinstance(value, bytes):
+        return value.decode()
+    if not hasattr(value, "tolist"):
+        raise TypeError(f"a {type(value).__name__} cannot be sent: use strings, numbers, lists, dicts or arrays")
+    return value.tolist()
 
 
 def _file(source: Any) -> bytes:
@@ -264,7 +274,7 @@ def _tensor(name: str, value: Tensor | NDArray[Any]) -> Tensor:
 def _job_input(value: Any) -> Any:
     if isinstance(value, bytes | bytearray | os.PathLike) or hasattr(value, "read"):
         return f"data:application/octet-stream;base64,{base64.b64encode(_file(value)).decode()}"
-    return value.tolist() if hasattr(value, "tolist") else value
+    return value
 
 
 def _inference(headers: httpx.Headers, body: bytes) -> Inference:

@@ -18,13 +18,12 @@ import httpx
 from ._api import Api
 from ._failover import Effect, Emit, Failover, Flow, Read, Send, Sleep
 from ._gateways import Gateways
+from ._pool import AsyncPool, Pool
 from ._results import Generation
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-# Further concurrent requests wait for a connection.
-CONNECTIONS_MAX = 100
 # A machine that loses power closes no connection. With these, TCP notices within about 3 s, however slow the model is.
 # Each system has some of them: TCP_KEEPALIVE is macOS's TCP_KEEPIDLE, and TCP_USER_TIMEOUT (ms) covers unacknowledged data.
 TCP_OPTIONS = {"TCP_KEEPIDLE": 1, "TCP_KEEPALIVE": 1, "TCP_KEEPINTVL": 1, "TCP_KEEPCNT": 2, "TCP_USER_TIMEOUT": 3000}
@@ -59,7 +58,6 @@ class _Base:
             ca = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         self._open(
             verify=ca if isinstance(ca, ssl.SSLContext) else ssl.create_default_context(cafile=ca),
-            limits=httpx.Limits(max_connections=CONNECTIONS_MAX, max_keepalive_connections=CONNECTIONS_MAX),
             socket_options=[(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1), *tcp],
         )
 
@@ -124,7 +122,7 @@ def _async_stream(
 
 
 class Client(_Base):
-    """A client whose methods block. Threads can share one."""
+    """A client whose methods block. Threads and forked processes can share one."""
 
     predict = _sync(Api.predict)
     infer = _sync(Api.infer)
@@ -139,7 +137,8 @@ class Client(_Base):
 
     def close(self) -> None:
         """Closes the connections."""
-        self._transport.close()
+        for transport in self._own_pool().transports:
+            transport.close()
 
     def __enter__(self) -> Client:
         return self
@@ -149,7 +148,14 @@ class Client(_Base):
 
     def _open(self, **options: Any) -> None:
         # Not httpx's client: its proxies from the environment, redirects and cookies have no place here.
-        self._transport = httpx.HTTPTransport(**options)
+        self._create = functools.partial(httpx.HTTPTransport, **options)
+        self._pool = Pool(self._create, os.getpid())
+
+    def _own_pool(self) -> Pool[httpx.HTTPTransport]:
+        # On an inherited connection, forked processes would read each other's responses.
+        if self._pool.owner != os.getpid():
+            self._pool = Pool(self._create, os.getpid())
+        return self._pool
 
     def _drive(self, flow: Flow[Any]) -> Generator[Any, None, None]:
         outcome: object = None
@@ -160,7 +166,8 @@ class Client(_Base):
                     match effect:
                         case Send(request):
                             responses.close()
-                            outcome = response = self._transport.handle_request(request)
+                            transport = responses.enter_context(self._own_pool().lease())
+                            outcome = response = transport.handle_request(request)
                             responses.callback(response.close)
                             body = response.iter_raw()
                         case Read():
@@ -189,7 +196,8 @@ class AsyncClient(_Base):
 
     async def aclose(self) -> None:
         """Closes the connections."""
-        await self._transport.aclose()
+        for transport in self._own_pool().transports:
+            await transport.aclose()
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -198,7 +206,14 @@ class AsyncClient(_Base):
         await self.aclose()
 
     def _open(self, **options: Any) -> None:
-        self._transport = httpx.AsyncHTTPTransport(**options)
+        self._create = functools.partial(httpx.AsyncHTTPTransport, **options)
+        self._pool = AsyncPool(self._create, None)
+
+    def _own_pool(self) -> AsyncPool:
+        # A connection works only in the event loop that opened it, and each `asyncio.run` has a new one.
+        if self._pool.owner is not (loop := asyncio.get_running_loop()):
+            self._pool = AsyncPool(self._create, loop)
+        return self._pool
 
     async def _drive(self, flow: Flow[Any]) -> AsyncGenerator[Any, None]:
         outcome: object = None
@@ -209,12 +224,15 @@ class AsyncClient(_Base):
                     match effect:
                         case Send(request):
                             await responses.aclose()
-                            outcome = response = await self._transport.handle_async_request(request)
+                            lease = self._own_pool().lease_within(request.extensions["timeout"].get("pool"))
+                            transport = await responses.enter_async_context(lease)
+                            outcome = response = await transport.handle_async_request(request)
                             responses.push_async_callback(response.aclose)
                             body = response.aiter_raw()
                         case Read():
                             outcome = await anext(body, b"")
                         case Sleep(seconds):
+                            await responses.aclose()
                             await asyncio.sleep(seconds)
                         case Emit(value):
                             yield value

@@ -91,6 +91,8 @@ class TimeLeft(dict[str, float]):
         return max(self.request.deadline - self.clock(), 0.001)
 
     def get(self, phase: str, _: object = None, /) -> float:
+        if phase == "pool":
+            return self.left()
         return min(self.left(), CONNECT_TIMEOUT_S) if phase == "connect" else self.left() + GRACE_S
 
 
@@ -115,6 +117,7 @@ class Failover:
             yield from self._discover(request.timeout)
         failed: set[str] = set()
         misconfigured: set[str] = set()
+        reported: LinesideError | None = None
         url, is_pinned, executions, backoff = self.gateways.urls[0], False, 0, BACKOFF_MIN_S
         while True:
             try:
@@ -132,10 +135,14 @@ class Failover:
                 if not _may_retry(error, request, executions) or misconfigured.issuperset(self.gateways.urls):
                     raise
                 failed.add(url)
+                # A certificate may name only the URL that was given. Then that gateway's outage is the cause to report.
+                if reported is None or error.code not in MISCONFIGURED or url in self.gateways.seeds:
+                    reported = error
                 other = None if is_pinned or error.code in SLOW_DOWN else self.gateways.first(without=failed)
                 pause = 0.0 if other else max(error.retry_after or 0, backoff * random.uniform(0.5, 1))
                 if self.clock() + pause >= request.deadline:
-                    raise
+                    reported.executed = error.executed
+                    raise reported from reported.__cause__
             if not other:
                 yield Sleep(pause)
                 failed.clear()
@@ -167,7 +174,8 @@ class Failover:
             error.__cause__ = cause
         error.gateway = url
         # Without a status the gateway itself has failed, and later requests should not begin with it.
-        if error.status is None or error.code in ("BAD_RESPONSE", "DRAINING"):
+        has_failed = error.status is None and not isinstance(error.__cause__, httpx.PoolTimeout)
+        if has_failed or error.code in ("BAD_RESPONSE", "DRAINING"):
             self.gateways.demote(url)
         raise error
 

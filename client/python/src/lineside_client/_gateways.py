@@ -16,12 +16,12 @@ class Gateways:
     """Shared by all requests of a client, also across threads."""
 
     def __init__(self, urls: Sequence[str], discover: bool) -> None:
-        self._seeds = list(dict.fromkeys(_checked(url) for url in urls))
-        schemes = {urlsplit(url).scheme for url in self._seeds}
+        self.seeds = list(dict.fromkeys(_checked(url) for url in urls))
+        schemes = {urlsplit(url).scheme for url in self.seeds}
         if len(schemes) != 1:
             raise ValueError("give at least one URL, and either https:// for all or http:// for all")
         self.scheme = schemes.pop()
-        self.urls = list(self._seeds)
+        self.urls = list(self.seeds)
         self._next_discovery = -math.inf if discover else math.inf
         self._lock = threading.Lock()
 
@@ -48,7 +48,7 @@ class Gateways:
         # The scheme is never the list's choice: after HTTPS, neither a key nor an image travels in plain text.
         learned = [_checked(f"{self.scheme}://{address}") for address in addresses]
         # Another machine's loopback address would be some unrelated program here.
-        wanted = [*self._seeds, source, *(url for url in learned if _is_local(source) or not _is_local(url))]
+        wanted = [*self.seeds, source, *(url for url in learned if _is_local(source) or not _is_local(url))]
         with self._lock:
             self.urls = list(dict.fromkeys([*(url for url in self.urls if url in wanted), *wanted]))
             self._next_discovery = now + DISCOVERY_INTERVAL_S

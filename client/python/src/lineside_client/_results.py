@@ -79,6 +79,9 @@ class Inference:
     def __getitem__(self, name: str) -> Tensor:
         return self.outputs[name]
 
+    def __contains__(self, name: str) -> bool:
+        return name in self.outputs
+
 
 @dataclass(frozen=True)
 class Usage:
