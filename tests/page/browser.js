@@ -50,6 +50,11 @@ export async function go(page, view) {
   await page.evaluate((hash) => (location.hash = hash), view);
 }
 
+/** Logs out, and waits for the reload that follows. */
+export async function logOut(page) {
+  await Promise.all([page.waitForEvent("load"), page.getByRole("button", { name: "Log out" }).click()]);
+}
+
 /** Drops the faults that a test provoked: a browser logs each failed request. */
 export const expected = (pattern) => faults.splice(0, faults.length, ...faults.filter((fault) => !pattern.test(fault)));
 

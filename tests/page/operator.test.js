@@ -6,7 +6,7 @@ import { readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { after, test } from "node:test";
 
-import { expected, faults, go, open, shot } from "./browser.js";
+import { expected, faults, go, logOut, open, shot } from "./browser.js";
 import { Cluster, OUT, ROOT, until } from "./cluster.js";
 
 const PIPELINE = "tray-inspection";
@@ -218,7 +218,7 @@ test("who is not logged in is offered no change and sees no record", async () =>
   for (const path of ["", `/${id}`, `/${id}/image`, "/csv", "/series"]) {
     assert.ok([401, 403].includes((await http("press", `/v1/records${path}`)).status), path);
   }
-  await button(page, "Log out").click();
+  await logOut(page);
   const views = [["overview", PIPELINE], ["parts", /log in/i], [`parts/${id}`, /log in/i], ["models", "gauge"], ["models/gauge", "Version 2"], ["machines", "weld"], ["keys", /log in/i]];
   for (const [view, shown] of views) {
     await go(page, view);

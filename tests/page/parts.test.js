@@ -5,7 +5,7 @@ import { readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, test } from "node:test";
 
-import { assertAccessible, assertFits, expected, faults, go, open, shot } from "./browser.js";
+import { assertAccessible, assertFits, expected, faults, go, logOut, open, shot } from "./browser.js";
 import { Cluster, OUT, ROOT, until } from "./cluster.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
@@ -217,7 +217,7 @@ test("a key is shown once, and revoked after a question", async () => {
 
 test("logging out ends the session at the gateway", async () => {
   const key = await page.evaluate(() => window.sessionStorage.getItem("lineside.key"));
-  await button("Log out").click();
+  await logOut(page);
   await button("Log in").waitFor();
   assert.equal((await fetch(`${cluster.http("press")}/v1/records`, { headers: { "X-Api-Key": key } })).status, 401);
 });
