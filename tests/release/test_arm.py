@@ -88,5 +88,6 @@ def test_an_arm_member_joins_an_x86_one_and_its_model_answers(binary: pathlib.Pa
         board.join_token = press.command("token", "create")["token"]
         with board:
             board.wait_until(lambda: press.fetch("/v2/models/surface-defects/ready"), TIMEOUT_S)
-            answer = press.run("infer", "surface-defects", SCRATCH, timeout=TIMEOUT_S)
-            assert "verdict: NOK\n" in answer.stdout, answer
+            # A dial has one second, which the first handshakes can exceed: qemu translates their code first.
+            answer = board.wait_until(lambda: press.run("infer", "surface-defects", SCRATCH).stdout, TIMEOUT_S)
+            assert "verdict: NOK\n" in answer
