@@ -6,7 +6,8 @@ check: fmt deny alerts
     target/debug/lineside runtime install
     # By itself: models yield to all else that computes, and some stories count what nodes get done.
     cargo test --workspace
-    tests/side-by-side "brokers engine netns client records access" "lint real package page compat upstreams wasm station released"
+    # Two lines of about the same length: each suite's time is in the output.
+    tests/side-by-side "brokers engine netns client records access upstreams wasm station released" "lint real package page compat"
 
 # Formatting.
 fmt:
@@ -139,14 +140,14 @@ package *args="":
 # Installs, uses, upgrades and removes the packages, on machines in namespaces with a systemd of their own. Needs root.
 package-test *args="":
     cargo test --workspace --no-run --quiet
-    tests/package/run {{args}}
+    tests/package/run --all {{args}}
 
 # What continuous integration leaves out, for a release: the small build, README's first command, the packages, WebAssembly in optimised code, and the instructions per request. Needs valgrind.
 release:
     valgrind --version
     cargo clippy --no-default-features -- -D warnings
     cargo run --release -- demo --exit
-    BINARY=target/release/lineside tests/package/run
+    BINARY=target/release/lineside tests/package/run --all
     BINARY=target/release/lineside tests/wasm/run
     tests/release/run containers reproducible source arm
     {{ just_executable() }} bench gateway --instructions --check
