@@ -6,6 +6,8 @@ from harness import Member, copy_models
 MODEL = "smollm2"
 # A small machine reads them in a second at best.
 WORDS = 400
+# One token of 14 bytes. The extra time is per byte, so it is enough on a busy machine, too.
+WORD = " understanding"
 
 
 @pytest.fixture
@@ -18,7 +20,8 @@ def hasty(tmp_path):
 
 
 def ask(node, first, **headers):
-    prompt = " ".join(f"part {first + number}" for number in range(WORDS // 2))
+    # Another start, so that no prefix is cached.
+    prompt = f"{first}{WORD * WORDS}"
     return node.post("/v1/completions", {"model": MODEL, "prompt": prompt, "max_tokens": 1}, headers)
 
 
