@@ -2,10 +2,10 @@
 //! shows what a change of the code costs or saves. Waiting, caches and the kernel are not in it.
 
 use std::{
-    fs,
+    fs, mem,
     path::{Path, PathBuf},
     process::Command,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, bail, ensure};
@@ -22,8 +22,11 @@ use crate::{
 /// Requests that are counted together.
 const SAMPLE_REQUESTS: u64 = 500;
 
-/// Samples of which the lowest counts: gossip, timers and caches that the first requests fill only ever add to one.
+/// Samples of which the median counts: the first also fills caches, and a periodic task can fall into any.
 const SAMPLES: u32 = 5;
+
+/// How long a member is counted without requests: several periods of its gossip and of its other timers.
+const IDLE_FOR: Duration = Duration::from_secs(10);
 
 /// How long a member may take to answer: it runs some fifty times as slow while it is counted.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(90);
@@ -153,21 +156,60 @@ async fn count(members: &Members) -> anyhow::Result<(u64, PathBuf)> {
     tell_callgrind(counted, &["instrumentation", "on"])?;
     // Valgrind now translates all code anew, which can take longer than a gateway waits for its node.
     wait_until_served(&mut http, &body).await?;
+    let mut dumps = Dumps { member: counted, counts: &members.counts, taken: 0, since: now() };
     let mut samples = Vec::new();
-    for number in 1..=SAMPLES {
+    for _ in 0..SAMPLES {
         for _ in 0..SAMPLE_REQUESTS {
             ask(&mut http, &body).await?;
         }
+        samples.push(dumps.take()?);
+    }
+    tokio::time::sleep(IDLE_FOR).await;
+    let idle = dumps.take()?;
+    samples.sort_by_key(|sample| sample.per_request(&idle));
+    let median = samples.swap_remove(samples.len() / 2);
+    let instructions = median.per_request(&idle);
+    ensure!(0 < instructions, "callgrind counted no more with requests than without");
+    Ok((instructions, median.profile))
+}
+
+/// What a member executed in a span of time.
+struct Sample {
+    instructions: u64,
+    elapsed: Duration,
+    profile: PathBuf,
+}
+
+impl Sample {
+    /// Without what the member would have executed anyway, which is more on a slower machine: its samples take longer.
+    fn per_request(&self, idle: &Self) -> u64 {
+        let background = idle.instructions as f64 * self.elapsed.div_duration_f64(idle.elapsed);
+        self.instructions.saturating_sub(background as u64) / SAMPLE_REQUESTS
+    }
+}
+
+/// The dumps of one member's callgrind.
+struct Dumps<'a> {
+    member: &'a Member,
+    counts: &'a Path,
+    taken: u32,
+    since: Instant,
+}
+
+impl Dumps<'_> {
+    /// What was counted since the last one.
+    fn take(&mut self) -> anyhow::Result<Sample> {
         // A dump resets the counts, and goes to a file of its own with a number behind the name.
-        tell_callgrind(counted, &["dump"])?;
-        let profile = members.counts.with_extension(number.to_string());
+        tell_callgrind(self.member, &["dump"])?;
+        let end = now();
+        let elapsed = end - mem::replace(&mut self.since, end);
+        self.taken += 1;
+        let profile = self.counts.with_extension(self.taken.to_string());
         let dump = fs::read_to_string(&profile).context("callgrind wrote no counts")?;
         let total = dump.lines().find_map(|line| line.strip_prefix("totals: "));
-        let total: u64 = total.context("callgrind wrote no total")?.trim().parse()?;
-        ensure!(0 < total, "callgrind counted no instruction");
-        samples.push((total / SAMPLE_REQUESTS, profile));
+        let instructions = total.context("callgrind wrote no total")?.trim().parse()?;
+        Ok(Sample { instructions, elapsed, profile })
     }
-    samples.into_iter().min().context("no sample was taken")
 }
 
 async fn wait_until_served(http: &mut Http, body: &Body) -> anyhow::Result<()> {
@@ -196,4 +238,21 @@ async fn ask(http: &mut Http, body: &Body) -> anyhow::Result<()> {
         bail!("{}: {}", answer.status, answer.text());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_costs_the_same_on_a_slower_machine() {
+        let sample = |requests: u64, seconds: u64| Sample {
+            instructions: requests * 80_000 + seconds * 1_200_000,
+            elapsed: Duration::from_secs(seconds),
+            profile: PathBuf::new(),
+        };
+        let idle = sample(0, 8);
+        assert_eq!(sample(SAMPLE_REQUESTS, 1).per_request(&idle), 80_000);
+        assert_eq!(sample(SAMPLE_REQUESTS, 6).per_request(&idle), 80_000);
+    }
 }
