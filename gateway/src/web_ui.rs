@@ -23,6 +23,9 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
 /// Where the page names its modules, so that a browser fetches all of them at once.
 const MODULES: &str = "<!-- modules -->";
 
+/// Tells the page to say that the times it shows are those of an unoptimised binary.
+const UNOPTIMISED: &str = if cfg!(debug_assertions) { "<meta name=\"unoptimised\">\n" } else { "" };
+
 macro_rules! files {
     ($($name:literal: $media:ident),* $(,)?) => {
         [$(($name, $media, include_bytes!(concat!("../web/", $name)).as_slice())),*]
@@ -128,7 +131,10 @@ pub(crate) fn file(head: &Parts) -> Result<HttpResponse, Rejection> {
         Rejection::new(StatusCode::NOT_FOUND, "NOT_FOUND", "the web UI has no file of this name; open /")
     })?;
     let File { media, plain, packed, tag } = PACKED[at].get_or_init(|| match at {
-        0 => File::new(media, String::from_utf8_lossy(contents).replace(MODULES, &modules()).as_bytes()),
+        0 => {
+            let head = modules() + UNOPTIMISED;
+            File::new(media, String::from_utf8_lossy(contents).replace(MODULES, &head).as_bytes())
+        }
         _ => File::new(media, contents),
     });
     let headers = [

@@ -12,6 +12,7 @@ export default {
   requests: "Anfragen",
   jobs: "Jobs",
   reference: "API-Referenz",
+  unoptimised: "Nicht optimierter Build: Zeiten und Raten sind nicht repräsentativ",
   skip: "Zum Inhalt",
   pages: "Seiten",
 

@@ -14,6 +14,7 @@ const en = {
   requests: "Requests",
   jobs: "Jobs",
   reference: "API reference",
+  unoptimised: "Unoptimised build: times and rates are not representative",
   skip: "Skip to content",
   pages: "Pages",
 

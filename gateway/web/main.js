@@ -112,6 +112,7 @@ function footer() {
   const own = self();
   return [
     own && h("span", null, `${own.name}, Lineside ${own.member?.software ?? ""}`),
+    document.querySelector("meta[name=unoptimised]") && h("span", null, t.unoptimised),
     h("a", { href: "/docs" }, t.reference),
   ];
 }

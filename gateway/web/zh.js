@@ -9,6 +9,7 @@ export default {
   requests: "请求",
   jobs: "任务",
   reference: "API 参考",
+  unoptimised: "未优化的构建：耗时和速率不具代表性",
   skip: "跳到正文",
   pages: "页面",
 

@@ -210,6 +210,7 @@ fn show(roster: &Roster, answer: &Answer, took: Duration, kind: Option<FileKind>
     let node = row.map_or_else(|| answer.node.short(), |row| label(roster.rows(), row));
     let prediction =
         kind.filter(|kind| *kind != FileKind::Embed).map(|_| prediction::read(answer)).transpose()?;
+    output::note_if_unoptimised();
     match format {
         Format::Json => output::json(&outputs::json(answer, prediction, &node, took))?,
         Format::Table => output::data(outputs::text(answer, prediction.as_ref(), &node, took))?,

@@ -244,6 +244,10 @@ fn start_again() -> Failure {
 /// Tells the person at the terminal what to do next.
 fn greeter(config: Config) -> OnStarted {
     Arc::new(move |started| {
+        if let Some(line) = output::UNOPTIMISED {
+            // The log and the metrics have this member's times. A terminal hides this line, and shows it in the banner.
+            tracing::info!("{line}");
+        }
         let banner = StartupBanner::of(&started, &config);
         let models = started.node.map(|node| (node, config.models_dir().display().to_string()));
         Box::pin(banner.show(models))

@@ -37,6 +37,7 @@ impl MembersArgs {
     pub(crate) fn run(self) -> Outcome {
         let Self { connect, watch, format: FormatArgs { output } } = self;
         connect.run(async move |client| {
+            output::note_if_unoptimised();
             if watch {
                 follow(client, output).await
             } else {

@@ -39,6 +39,7 @@ impl PingArgs {
                 None => rows.iter().filter(|row| row.state != "left").collect(),
             };
             let pinged = join_all(targets.into_iter().map(|row| ping(client, &rows, row, count))).await;
+            output::note_if_unoptimised();
             match output {
                 Format::Json => output::json(&pinged)?,
                 Format::Table => output::data(table(&pinged))?,

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::connect::{ConnectArgs, members, not_answered};
 use crate::{
     exit::{Exit, Failure, Outcome},
-    output::{Format, FormatArgs, Table},
+    output::{self, Format, FormatArgs, Table},
 };
 
 /// Longest wait for a result: more than the longest deadline of a station, and the gateway's search for it.
@@ -104,6 +104,7 @@ async fn inspect(client: &Client, gateway: &MemberRow, params: &TriggerParams, f
         let AskError::Refused { fault, .. } = error else { return not_answered(&error) };
         Failure::new(Exit::Failure, "there is no result", fault.message, "treat the part as not OK")
     })?;
+    output::note_if_unoptimised();
     format.write(summary(&result), &result)?;
     Ok(if result["result"] == "OK" { Exit::Ok } else { Exit::Failure })
 }

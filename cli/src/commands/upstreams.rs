@@ -86,6 +86,7 @@ impl UpstreamsArgs {
             let gateways: Vec<_> = rows.iter().filter(|row| is_gateway(row)).collect();
             let reports = join_all(gateways.iter().map(|row| report(client, &rows, row))).await;
             let listing = Listing::new(reports);
+            output::note_if_unoptimised();
             match check {
                 Some(upstream) => check_all(client, &gateways, &listing, upstream, format).await,
                 None => {

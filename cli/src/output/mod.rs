@@ -7,6 +7,7 @@ mod table;
 use std::{
     fmt::Display,
     io::{self, Write as _},
+    sync::Once,
 };
 
 use anyhow::Context as _;
@@ -93,6 +94,21 @@ pub(crate) fn json(value: &impl serde::Serialize) -> anyhow::Result<()> {
 /// Writes a line for the person at the keyboard to stderr; if nobody is there, it is lost.
 pub(crate) fn note(text: impl Display) {
     let _closed = writeln!(io::stderr().lock(), "{text}");
+}
+
+/// The line that goes with the times and rates of an unoptimised binary. `None` in an optimised one.
+pub(crate) const UNOPTIMISED: Option<&str> = if cfg!(debug_assertions) {
+    Some("this build is unoptimised, so its times and rates are not representative: build with --release")
+} else {
+    None
+};
+
+/// Writes [`UNOPTIMISED`] to stderr, once per process. Call it wherever a measured time or rate is printed.
+pub(crate) fn note_if_unoptimised() {
+    static NOTED: Once = Once::new();
+    if let Some(line) = UNOPTIMISED {
+        NOTED.call_once(|| note(format_args!("note: {line}")));
+    }
 }
 
 #[cfg(test)]

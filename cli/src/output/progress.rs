@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::colours;
+use super::{colours, note_if_unoptimised};
 
 /// Writes stages with the time since the first one.
 pub(crate) struct Progress {
@@ -31,6 +31,9 @@ impl Progress {
         let elapsed = self.started.elapsed().as_secs_f64();
         let (dim, plain) = if self.colours { ("\u{1b}[2m", "\u{1b}[0m") } else { ("", "") };
         self.write(format_args!("{dim}{elapsed:6.1}s{plain}  {text}\n"));
+        if !self.quiet {
+            note_if_unoptimised();
+        }
     }
 
     /// How far something is; replaced by the next one. Only on a terminal.

@@ -37,6 +37,20 @@ async fn members_lists_everybody_the_dead_too() {
 }
 
 #[tokio::test]
+async fn an_unoptimised_binary_says_so_once_beside_its_times() {
+    let floor = Floor::with_nodes(["press"]).await;
+    let notes = |text: &str| text.lines().filter(|line| line.contains("unoptimised")).count();
+    let expected = usize::from(cfg!(debug_assertions));
+    let infer = ["infer", "add", "--input", "a=[1]", "--input", "b=[2]"];
+    for command in [&["members"][..], &["ping", "-o", "json"], &["upstreams"], &infer] {
+        let ended = floor.lineside("gateway", command).await;
+        assert_eq!((notes(&ended.stderr), notes(&ended.stdout)), (expected, 0), "{command:?}: {ended:?}");
+    }
+    assert_eq!(notes(&floor.member("press").log()), expected);
+    assert_eq!(notes(&floor.lineside("gateway", &["status"]).await.stderr), 0, "it prints no time");
+}
+
+#[tokio::test]
 async fn status_says_by_its_exit_code_how_the_cluster_is() {
     let mut floor = Floor::with_nodes(["press", "weld"]).await;
     let well = floor.lineside("gateway", &["status"]).await;

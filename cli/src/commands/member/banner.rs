@@ -54,6 +54,9 @@ impl StartupBanner {
         });
         let cluster = started.cluster.short();
         let mut head = format!("\n  Lineside {} · {} · cluster {cluster} is up\n\n", own.software, own.name);
+        if let Some(line) = output::UNOPTIMISED {
+            let _ = writeln!(head, "  note      {line}");
+        }
         // What others use, and where nobody can reach this machine, what it uses itself.
         if let Some(http) = own.http.or(file.http) {
             head.push_str(&gateway_lines(http, file.grpc, login.as_deref(), config));

@@ -23,7 +23,7 @@ use crate::{
         source::{Pages, Source},
     },
     exit::{Exit, Failure, Outcome},
-    output::{Format, Progress},
+    output::{self, Format, Progress},
 };
 
 /// Most images of one comparison: their run times and changes are held in memory.
@@ -106,6 +106,7 @@ impl CompareArgs {
             drop(progress);
             pages.warn_of_unreachable();
             let report = comparison.report(pages.has_more(), pages.unreachable())?;
+            output::note_if_unoptimised();
             format.write(&report, &report)?;
             Ok(report.exit())
         })

@@ -11,7 +11,7 @@ use super::{CommonArgs, unwritable};
 use crate::{
     commands::{infer::prediction, models::size},
     exit::{Exit, Failure, Outcome},
-    output::Table,
+    output::{self, Table},
 };
 
 /// `lineside records show`.
@@ -44,6 +44,7 @@ impl ShowArgs {
                 let written = File::create_new(&path).and_then(|mut file| file.write_all(&bytes));
                 written.map_err(|error| unwritable(&path, error))?;
             }
+            output::note_if_unoptimised();
             format.write(details(&record), &record)?;
             Ok(Exit::Ok)
         })
