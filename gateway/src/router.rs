@@ -232,7 +232,7 @@ impl<'a> Exchange<'a> {
         };
         drop(config);
         let answer = match jobs::later(&ctx, shard.services.jobs(), operation) {
-            Some(later) => Box::pin(later.submit(&mut ctx, route.target.as_ref())).await?,
+            Some(later) => later.submit(&mut ctx, route.target.as_ref()).await?,
             None => handle(shard, ctx, route).await?,
         };
         Ok(match accepts {
@@ -327,6 +327,7 @@ impl<'a> Exchange<'a> {
     }
 }
 
+/// Calls the route's handler. All but `infer::answer`, where an allocation counts, return boxed futures (ARCHITECTURE.md).
 async fn handle(
     shard: &Arc<Shard>,
     mut ctx: RequestContext<'_>,
@@ -344,34 +345,34 @@ async fn handle(
         Endpoint::ModelReady => rest::model_ready(&ctx, target),
         Endpoint::ModelConfig => rest::model_config(&ctx, target).await,
         Endpoint::Statistics => rest::statistics(&ctx, names_model.then_some(target)).await,
-        Endpoint::Predict => Box::pin(predict::answer(&mut ctx, target)).await,
+        Endpoint::Predict => predict::answer(&mut ctx, target).await,
         Endpoint::Generate => infer::generate(&mut ctx, target, false).await,
         Endpoint::GenerateStream => infer::generate(&mut ctx, target, true).await,
         Endpoint::RepositoryIndex => rest::repository_index(&mut ctx).await,
         Endpoint::RepositoryLoad => rest::repository_change(&mut ctx, Change::Load, &target.model).await,
         Endpoint::RepositoryUnload => rest::repository_change(&mut ctx, Change::Unload, &target.model).await,
-        Endpoint::RepositoryPush => Box::pin(rest::repository_push(&mut ctx, target)).await,
+        Endpoint::RepositoryPush => rest::repository_push(&mut ctx, target).await,
         Endpoint::Logging => rest::logging(&mut ctx).await,
         Endpoint::SharedMemory(action) => rest::shared_memory(&mut ctx, action).await,
         Endpoint::OpenAiModels => openai::models(&ctx),
         Endpoint::OpenAiModel => openai::model(&ctx, &target.model),
-        Endpoint::Embeddings => Box::pin(openai::embeddings(&mut ctx)).await,
-        Endpoint::Rerank(api) => Box::pin(rerank::answer(&mut ctx, api)).await,
+        Endpoint::Embeddings => openai::embeddings(&mut ctx).await,
+        Endpoint::Rerank(api) => rerank::answer(&mut ctx, api).await,
         Endpoint::ChatCompletions => openai::chat(&mut ctx).await,
         Endpoint::Completions => openai::complete(&mut ctx).await,
-        Endpoint::Tokenize => Box::pin(tokenize::answer(&mut ctx)).await,
-        Endpoint::Responses => Box::pin(openai::respond(&mut ctx)).await,
-        Endpoint::Ollama(action) => Box::pin(ollama::answer(&mut ctx, action)).await,
+        Endpoint::Tokenize => tokenize::answer(&mut ctx).await,
+        Endpoint::Responses => openai::respond(&mut ctx).await,
+        Endpoint::Ollama(action) => ollama::answer(&mut ctx, action).await,
         Endpoint::Jobs(action) => {
             let service = shard.job_service(ctx.caller);
-            Box::pin(jobs::answer(&mut ctx, service, action, names_model.then_some(target))).await
+            jobs::answer(&mut ctx, service, action, names_model.then_some(target)).await
         }
-        Endpoint::Stations => Box::pin(stations::answer_list(shard, &mut ctx)).await,
-        Endpoint::StationTrigger => Box::pin(stations::answer_trigger(shard, &mut ctx)).await,
-        Endpoint::Login => Box::pin(manage::login::answer(&mut ctx)).await,
+        Endpoint::Stations => stations::answer_list(shard, &mut ctx).await,
+        Endpoint::StationTrigger => stations::answer_trigger(shard, &mut ctx).await,
+        Endpoint::Login => manage::login::answer(&mut ctx).await,
         Endpoint::Records(action) => {
             let service = shard.record_service(ctx.caller);
-            Box::pin(records::answer(&mut ctx, service, action)).await
+            records::answer(&mut ctx, service, action).await
         }
         Endpoint::OpenApi => Ok(openapi::document()),
         Endpoint::Docs => Ok(openapi::page()),

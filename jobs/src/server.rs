@@ -18,6 +18,7 @@ mod tests;
 
 use std::{path::PathBuf, time::Duration};
 
+use futures_util::future::BoxFuture;
 use tokio::{sync::watch, time::Instant};
 
 use process::{EndReason, ServerProcess};
@@ -62,32 +63,37 @@ pub struct ServerPorts {
 ///
 /// Poll it on a thread that lives as long as the process: the system kills the server when the thread that started it
 /// ends, so that it never outlives its member.
-pub async fn run_server(config: ServerConfig, state: watch::Sender<Result<ServerPorts, String>>) {
-    let mut pause = PAUSE.0;
-    loop {
-        let started = Instant::now();
-        let reason = match ServerProcess::start(&config).await {
-            Ok(mut server) => {
-                let reason = tokio::select! {
-                    reason = serve(&mut server, &state) => reason,
-                    () = state.closed() => return server.end().await,
-                };
-                server.end().await;
-                reason
+pub fn run_server(
+    config: ServerConfig,
+    state: watch::Sender<Result<ServerPorts, String>>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut pause = PAUSE.0;
+        loop {
+            let started = Instant::now();
+            let reason = match ServerProcess::start(&config).await {
+                Ok(mut server) => {
+                    let reason = tokio::select! {
+                        reason = serve(&mut server, &state) => reason,
+                        () = state.closed() => return server.end().await,
+                    };
+                    server.end().await;
+                    reason
+                }
+                Err(reason) => reason,
+            };
+            tracing::warn!(%reason, "the job replication server is not running");
+            drop(state.send_replace(Err(reason.to_string())));
+            if WELL_AFTER <= started.elapsed() {
+                pause = PAUSE.0;
             }
-            Err(reason) => reason,
-        };
-        tracing::warn!(%reason, "the job replication server is not running");
-        drop(state.send_replace(Err(reason.to_string())));
-        if WELL_AFTER <= started.elapsed() {
-            pause = PAUSE.0;
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                () = state.closed() => return,
+            }
+            pause = (pause * 2).min(PAUSE.1);
         }
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = state.closed() => return,
-        }
-        pause = (pause * 2).min(PAUSE.1);
-    }
+    })
 }
 
 /// Tells the ports as soon as there are any, and waits for the end.

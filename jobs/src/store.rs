@@ -1,4 +1,4 @@
-//! What a store of jobs promises, whichever engine keeps them. `tests/store.rs` holds every engine to it.
+//! What a store of jobs promises, whichever engine keeps them. `tests/store` holds every engine to it.
 
 use std::{fmt, sync::Arc};
 

@@ -18,7 +18,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use lineside_certs::{CertificateRequest, Identity, Issued, Refusal};
 use lineside_mesh::{DialError, Refuser, RenewExpiredError};
 use lineside_wire::SignedTrust;
@@ -169,53 +169,55 @@ pub struct NotRenewed {
 ///
 /// # Errors
 /// None of them gave one.
-pub async fn renew_expired(
-    present: &Identity,
-    addresses: &[SocketAddr],
-) -> Result<ExpiredAnswer, NotRenewed> {
-    let mut reasons = Vec::new();
-    let mut retry_after = Duration::ZERO;
-    let mut is_refused = false;
-    let asking = async {
-        let request = CertificateRequest::new();
-        let answers = stream::iter(addresses.iter().take(ADDRESSES_MAX).copied()).map(|address| {
-            let answer = lineside_mesh::renew_expired(address, present, &request);
-            async move { (address, answer.await) }
-        });
-        let mut answers = answers.buffer_unordered(AT_ONCE_MAX);
-        while let Some((address, answer)) = answers.next().await {
-            let answer = match answer {
-                Ok(answer) => answer,
-                Err(RenewExpiredError::NotAHolder { .. }) => continue,
-                Err(error) => {
-                    if let RenewExpiredError::Busy { retry_after: after, .. } = error {
-                        retry_after = retry_after.max(after);
+pub fn renew_expired<'a>(
+    present: &'a Identity,
+    addresses: &'a [SocketAddr],
+) -> BoxFuture<'a, Result<ExpiredAnswer, NotRenewed>> {
+    Box::pin(async move {
+        let mut reasons = Vec::new();
+        let mut retry_after = Duration::ZERO;
+        let mut is_refused = false;
+        let asking = async {
+            let request = CertificateRequest::new();
+            let answers = stream::iter(addresses.iter().take(ADDRESSES_MAX).copied()).map(|address| {
+                let answer = lineside_mesh::renew_expired(address, present, &request);
+                async move { (address, answer.await) }
+            });
+            let mut answers = answers.buffer_unordered(AT_ONCE_MAX);
+            while let Some((address, answer)) = answers.next().await {
+                let answer = match answer {
+                    Ok(answer) => answer,
+                    Err(RenewExpiredError::NotAHolder { .. }) => continue,
+                    Err(error) => {
+                        if let RenewExpiredError::Busy { retry_after: after, .. } = error {
+                            retry_after = retry_after.max(after);
+                        }
+                        is_refused |= matches!(error, RenewExpiredError::Refused { .. });
+                        reasons.push(error.to_string());
+                        continue;
                     }
-                    is_refused |= matches!(error, RenewExpiredError::Refused { .. });
-                    reasons.push(error.to_string());
-                    continue;
+                };
+                if answer.certificates.is_empty() {
+                    return Some(ExpiredAnswer::Revoked(answer.trust));
                 }
-            };
-            if answer.certificates.is_empty() {
-                return Some(ExpiredAnswer::Revoked(answer.trust));
-            }
-            match request.renew(present, &answer) {
-                Ok(issued) => {
-                    let now = UNIX_EPOCH + Duration::from_secs(answer.now);
-                    return Some(ExpiredAnswer::Renewed { issued, now });
+                match request.renew(present, &answer) {
+                    Ok(issued) => {
+                        let now = UNIX_EPOCH + Duration::from_secs(answer.now);
+                        return Some(ExpiredAnswer::Renewed { issued, now });
+                    }
+                    Err(error) => reasons.push(format!("{address}: {error}")),
                 }
-                Err(error) => reasons.push(format!("{address}: {error}")),
             }
+            None
+        };
+        if let Ok(Some(answer)) = timeout(ASK_WITHIN, asking).await {
+            return Ok(answer);
         }
-        None
-    };
-    if let Ok(Some(answer)) = timeout(ASK_WITHIN, asking).await {
-        return Ok(answer);
-    }
-    if reasons.is_empty() {
-        reasons.push("no CA host was reached".to_owned());
-    }
-    Err(NotRenewed { reason: reasons.join("; "), retry_after, is_refused })
+        if reasons.is_empty() {
+            reasons.push("no CA host was reached".to_owned());
+        }
+        Err(NotRenewed { reason: reasons.join("; "), retry_after, is_refused })
+    })
 }
 
 /// The same addresses in any order: members that come back together do not all ask the same one first.

@@ -2,6 +2,7 @@
 //! answer becomes a body.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_client::InferReply;
 use lineside_gateway_core::{
@@ -85,36 +86,39 @@ pub async fn answer(mut ctx: RequestContext<'_>, target: &Target<'_>) -> Result<
 
 /// The same for one whose body is an object with the inputs as its fields, and whose answer is the same: as one event of
 /// a stream where that is wanted.
-pub async fn generate(
-    ctx: &mut RequestContext<'_>,
-    target: &Target<'_>,
+pub fn generate<'a>(
+    ctx: &'a mut RequestContext<'_>,
+    target: &'a Target<'_>,
     is_stream: bool,
-) -> Result<HttpResponse, Rejection> {
-    let (body, mut room) = ctx.json().await?;
-    let models = ctx.described(target).await;
-    let model = models::find(&models, &target.model, target.version.as_deref())?;
-    if model.engine.as_ref().is_some_and(|engine| engine.text.is_some()) {
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let (body, mut room) = ctx.json().await?;
+        let models = ctx.described(target).await;
+        let model = models::find(&models, &target.model, target.version.as_deref())?;
+        if model.engine.as_ref().is_some_and(|engine| engine.text.is_some()) {
+            let inference = ctx.inference()?;
+            let model =
+                inference.language_model_among(models, Some(&target.model), target.version.as_deref())?;
+            return generate_fields::answer(inference, &model, (body, room), is_stream).await;
+        }
+        if model.inputs.is_empty() && model.state != ModelState::Ready {
+            return Err(models::not_ready(model).into());
+        }
+        // The version is left to the nodes unless the client named one: the list may be a moment old.
+        let version = target.version.is_some().then_some(model.version);
+        let request = oip::parse_generate(&body, model, version)
+            .map_err(|fault| encoding::or_encoding(&body, fault))?;
+        drop((models, body));
         let inference = ctx.inference()?;
-        let model = inference.language_model_among(models, Some(&target.model), target.version.as_deref())?;
-        return generate_fields::answer(inference, &model, (body, room), is_stream).await;
-    }
-    if model.inputs.is_empty() && model.state != ModelState::Ready {
-        return Err(models::not_ready(model).into());
-    }
-    // The version is left to the nodes unless the client named one: the list may be a moment old.
-    let version = target.version.is_some().then_some(model.version);
-    let request =
-        oip::parse_generate(&body, model, version).map_err(|fault| encoding::or_encoding(&body, fault))?;
-    drop((models, body));
-    let inference = ctx.inference()?;
-    room.grow(request.made)?;
-    let (request, id, _) = request.into_parts();
-    let outcome = inference.infer(request).await;
-    drop(room);
-    let inferred = outcome?;
-    let form = if is_stream { Form::Event } else { Form::Object };
-    let json_bytes = form.json_bytes(&inferred.reply);
-    worker_pool::run(json_bytes, move || respond(inferred, id.as_deref(), &form)).await
+        room.grow(request.made)?;
+        let (request, id, _) = request.into_parts();
+        let outcome = inference.infer(request).await;
+        drop(room);
+        let inferred = outcome?;
+        let form = if is_stream { Form::Event } else { Form::Object };
+        let json_bytes = form.json_bytes(&inferred.reply);
+        worker_pool::run(json_bytes, move || respond(inferred, id.as_deref(), &form)).await
+    })
 }
 
 /// Encodes the response, which holds its memory reservation until it is sent.

@@ -15,6 +15,7 @@ mod params;
 mod prediction;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, header};
 use lineside_gateway_core::{
     body::detached,
@@ -39,40 +40,46 @@ const TOP_K_MAX: i64 = 1000;
 const INPUT_PARTS: [&str; 4] = ["image", "file", "document", "text"];
 
 /// Answers a request whose body is the model's input, or a form with it.
-pub async fn answer(ctx: &mut RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
-    let query = ctx.head.uri.query().unwrap_or_default();
-    let mut parameters = Parameters::new();
-    let only_verdict = wants_verdict(&ctx.head.headers, query);
-    let is_local_only =
-        pairs(query).any(|(name, value)| name == "local_only" && !matches!(value, "0" | "false"));
-    for (name, value) in pairs(query) {
-        // Others are not for the model: `explain`, `verdict`.
-        if let Some(value) = parameter(name, &form_decoded(value)) {
-            add(&mut parameters, name, value?)?;
+pub fn answer<'a>(
+    ctx: &'a mut RequestContext<'_>,
+    target: &'a Target<'_>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let query = ctx.head.uri.query().unwrap_or_default();
+        let mut parameters = Parameters::new();
+        let only_verdict = wants_verdict(&ctx.head.headers, query);
+        let is_local_only =
+            pairs(query).any(|(name, value)| name == "local_only" && !matches!(value, "0" | "false"));
+        for (name, value) in pairs(query) {
+            // Others are not for the model: `explain`, `verdict`.
+            if let Some(value) = parameter(name, &form_decoded(value)) {
+                add(&mut parameters, name, value?)?;
+            }
         }
-    }
-    let content_type = ctx.head.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let mut content_type = content_type.unwrap_or_default().to_owned();
-    let keep_as = (ctx.shared().config().recent > 0)
-        .then(|| (ctx.state.id.to_str().unwrap_or_default().to_owned(), ctx.head.uri.path().to_owned()));
-    let (body, room) = ctx.collect_body().await?;
-    let (element, mut body) = (body.as_element(), body.into_bytes());
+        let content_type = ctx.head.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let mut content_type = content_type.unwrap_or_default().to_owned();
+        let keep_as = (ctx.shared().config().recent > 0)
+            .then(|| (ctx.state.id.to_str().unwrap_or_default().to_owned(), ctx.head.uri.path().to_owned()));
+        let (body, room) = ctx.collect_body().await?;
+        let (element, mut body) = (body.as_element(), body.into_bytes());
 
-    let mut inference = ctx.inference()?;
-    inference.envelope.is_local_only = is_local_only;
-    let model = inference.task_model(&target.model, target.version.as_deref(), TaskRoute::Predict)?;
-    if media::essence(&content_type) == "multipart/form-data" {
-        let part = input_part(&body, &content_type, &mut parameters)?;
-        // Libraries label an image's part with any type, so only its bytes count.
-        content_type = if model.kind == Some(PredictKind::Image) { String::new() } else { part.content_type };
-        body = part.bytes;
-    }
-    let mut call = PredictCall::new(model, &content_type, detached(body), parameters)?;
-    if let Some(element) = element {
-        call.input.prefer_contiguous(element);
-    }
-    let body = call.run(inference, room, Output { only_verdict, keep_as }).await?;
-    Ok(body.into_response(if only_verdict { "text/plain; charset=utf-8" } else { "application/json" }))
+        let mut inference = ctx.inference()?;
+        inference.envelope.is_local_only = is_local_only;
+        let model = inference.task_model(&target.model, target.version.as_deref(), TaskRoute::Predict)?;
+        if media::essence(&content_type) == "multipart/form-data" {
+            let part = input_part(&body, &content_type, &mut parameters)?;
+            // Libraries label an image's part with any type, so only its bytes count.
+            content_type =
+                if model.kind == Some(PredictKind::Image) { String::new() } else { part.content_type };
+            body = part.bytes;
+        }
+        let mut call = PredictCall::new(model, &content_type, detached(body), parameters)?;
+        if let Some(element) = element {
+            call.input.prefer_contiguous(element);
+        }
+        let body = call.run(inference, room, Output { only_verdict, keep_as }).await?;
+        Ok(body.into_response(if only_verdict { "text/plain; charset=utf-8" } else { "application/json" }))
+    })
 }
 
 /// Runs a model on a station's image, and returns the JSON of `/predict`. `id` is that of the request in the log.

@@ -6,6 +6,7 @@ mod request;
 mod response;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use lineside_gateway_core::{
     auth::Permission,
     body::Reservation,
@@ -24,16 +25,21 @@ pub use request::{DOCUMENTS_MAX, RerankRequest};
 pub use response::{CohereResponse, TeiResponse, tei_error_body};
 
 /// Answers a request in the format of `api`.
-pub async fn answer(ctx: &mut RequestContext<'_>, api: RerankApi) -> Result<HttpResponse, Rejection> {
-    // Before the body is read, which says for which model.
-    ctx.may(Permission::Infer, None)?;
-    let (body, room) = ctx.json().await?;
-    let (mut request, room) = RerankRequest::decode(body, room, api).await?;
-    let named = request.model.take().or_else(|| model_in_query(ctx.head.uri.query()));
-    let id = ctx.state.id.to_str().unwrap_or_default().to_owned();
-    let inference = ctx.inference()?;
-    let model = named.map_or_else(|| inference.only_reranker(), Ok)?;
-    Ok(request.run(inference, room, &model, id).await?.into_json_response())
+pub fn answer<'a>(
+    ctx: &'a mut RequestContext<'_>,
+    api: RerankApi,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        // Before the body is read, which says for which model.
+        ctx.may(Permission::Infer, None)?;
+        let (body, room) = ctx.json().await?;
+        let (mut request, room) = RerankRequest::decode(body, room, api).await?;
+        let named = request.model.take().or_else(|| model_in_query(ctx.head.uri.query()));
+        let id = ctx.state.id.to_str().unwrap_or_default().to_owned();
+        let inference = ctx.inference()?;
+        let model = named.map_or_else(|| inference.only_reranker(), Ok)?;
+        Ok(request.run(inference, room, &model, id).await?.into_json_response())
+    })
 }
 
 /// The value of `?model=`, for clients whose requests have no field for it.

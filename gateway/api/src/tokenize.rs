@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
     bounded::Object,
@@ -38,16 +39,18 @@ struct Request<'a> {
 }
 
 /// Turns a text or a conversation into tokens, or tokens into a text.
-pub async fn answer(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    let (body, _room) = ctx.json().await?;
-    let body = repair_surrogates(body);
-    let wrong = |error| encoding::or_encoding(&body, invalid(format!("invalid request body: {error}")));
-    let Request { model, messages } = serde_json::from_slice(&body).map_err(wrong)?;
-    let inference = ctx.inference()?;
-    let model = inference.language_model(model.as_deref(), None)?;
-    let request = if messages.is_some() { chat(&model, &body)? } else { body.clone() };
-    let (json, room) = inference.tokenize(&model, request).await?;
-    Ok(HttpResponse::text(StatusCode::OK, "application/json", json).holding(room))
+pub fn answer<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let (body, _room) = ctx.json().await?;
+        let body = repair_surrogates(body);
+        let wrong = |error| encoding::or_encoding(&body, invalid(format!("invalid request body: {error}")));
+        let Request { model, messages } = serde_json::from_slice(&body).map_err(wrong)?;
+        let inference = ctx.inference()?;
+        let model = inference.language_model(model.as_deref(), None)?;
+        let request = if messages.is_some() { chat(&model, &body)? } else { body.clone() };
+        let (json, room) = inference.tokenize(&model, request).await?;
+        Ok(HttpResponse::text(StatusCode::OK, "application/json", json).holding(room))
+    })
 }
 
 /// Returns the document that `/v1/chat/completions` sends for this body, so that both count the same prompt.

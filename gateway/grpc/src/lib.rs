@@ -35,6 +35,7 @@ mod stream;
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response, StatusCode, Version, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -71,47 +72,51 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 
 /// Answers one gRPC call: unary or a stream both ways. Dropping the future, or the body that it gives, cancels what it
 /// asked of the cluster.
-pub async fn answer(
-    gateway: &Arc<Gateway>,
-    origin: &Origin,
+pub fn answer<'a>(
+    gateway: &'a Arc<Gateway>,
+    origin: &'a Origin,
     mut request: Request<Incoming>,
-) -> Response<OutBody> {
-    let arrived = Instant::now();
-    let mut record = Record::new(&gateway.shared, arrived);
-    let id = headers::request_id(request.headers());
-    request.headers_mut().insert(headers::REQUEST_ID, id.clone());
-    if request.version() != Version::HTTP_2 {
-        let text = "gRPC needs HTTP/2: speak it from the first byte (h2c), or by ALPN over TLS";
-        let rejection = Rejection::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_MEDIA_TYPE", text);
-        record.tell(rejection.status.as_u16());
-        return rejection.into_last_response(id);
-    }
-    let explain = explain::is_asked(request.headers(), request.uri());
-    let span = tracing::debug_span!("grpc", ?id, path = request.uri().path());
-    let method = Method::at(request.uri().path());
-    let state = CallState::admit(gateway, origin, request.headers(), method.is_free(), arrived).map(Arc::new);
-    let answered = async {
-        match &state {
-            Ok(state) => Box::pin(method.answer(state, request)).await,
-            Err(status) => status.clone().into_http(),
+) -> BoxFuture<'a, Response<OutBody>> {
+    Box::pin(async move {
+        let arrived = Instant::now();
+        let mut record = Record::new(&gateway.shared, arrived);
+        let id = headers::request_id(request.headers());
+        request.headers_mut().insert(headers::REQUEST_ID, id.clone());
+        if request.version() != Version::HTTP_2 {
+            let text = "gRPC needs HTTP/2: speak it from the first byte (h2c), or by ALPN over TLS";
+            let rejection =
+                Rejection::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UNSUPPORTED_MEDIA_TYPE", text);
+            record.tell(rejection.status.as_u16());
+            return rejection.into_last_response(id);
         }
-    };
-    let mut response = answered.instrument(span.clone()).await;
-    let headers = response.headers_mut();
-    // A call that is refused has its status in the head, and no body.
-    if headers.contains_key(Status::GRPC_STATUS) {
-        let code = status::counted(headers);
-        record.tell(code);
-        let reason = headers.get(Status::GRPC_MESSAGE);
-        span.in_scope(|| tracing::debug!(code, ?reason, "a call was rejected"));
-    }
-    if explain {
-        let flight = state.as_ref().ok().and_then(|state| state.flight());
-        explain::write(headers, id.to_str().unwrap_or_default(), flight, arrived.elapsed());
-    }
-    headers.insert(headers::REQUEST_ID, id);
-    let held = state.ok().map(|state| Arc::clone(&state.held));
-    response.map(|body| OutBody::Stream(CountedBody::new(body, record, held).boxed_unsync()))
+        let explain = explain::is_asked(request.headers(), request.uri());
+        let span = tracing::debug_span!("grpc", ?id, path = request.uri().path());
+        let method = Method::at(request.uri().path());
+        let state =
+            CallState::admit(gateway, origin, request.headers(), method.is_free(), arrived).map(Arc::new);
+        let answered = async {
+            match &state {
+                Ok(state) => Box::pin(method.answer(state, request)).await,
+                Err(status) => status.clone().into_http(),
+            }
+        };
+        let mut response = answered.instrument(span.clone()).await;
+        let headers = response.headers_mut();
+        // A call that is refused has its status in the head, and no body.
+        if headers.contains_key(Status::GRPC_STATUS) {
+            let code = status::counted(headers);
+            record.tell(code);
+            let reason = headers.get(Status::GRPC_MESSAGE);
+            span.in_scope(|| tracing::debug!(code, ?reason, "a call was rejected"));
+        }
+        if explain {
+            let flight = state.as_ref().ok().and_then(|state| state.flight());
+            explain::write(headers, id.to_str().unwrap_or_default(), flight, arrived.elapsed());
+        }
+        headers.insert(headers::REQUEST_ID, id);
+        let held = state.ok().map(|state| Arc::clone(&state.held));
+        response.map(|body| OutBody::Stream(CountedBody::new(body, record, held).boxed_unsync()))
+    })
 }
 
 /// What a path asks for, as far as it has bounds of its own.

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use http::Uri;
 use lineside_gateway_core::{
     auth::{Caller, Who},
@@ -135,24 +135,28 @@ pub(super) fn id(listed: &RawValue) -> Option<Cow<'_, str>> {
 ///
 /// # Errors
 /// The request is none that a gateway sends.
-pub async fn answer(
-    gateway: &Arc<Gateway>,
-    jobs: Option<&Arc<Jobs>>,
+pub fn answer<'a>(
+    gateway: &'a Arc<Gateway>,
+    jobs: Option<&'a Arc<Jobs>>,
     request: JobsRequest,
-) -> Result<(JobsAnswer, Bytes), Fault> {
-    let owner = Owner::from_bytes(&request.owner).ok_or_else(|| invalid("owner: invalid value"))?;
-    let who = Who::Internal { owner, is_operator: request.operator };
-    let service = JobService { is_forwarded: true, ..JobService::new(gateway, jobs, &Caller::internal(who)) };
-    let unknown = || invalid("target: it is not a request that a gateway forwards");
-    let (method, uri) =
-        request.method.parse().ok().zip(request.target.parse::<Uri>().ok()).ok_or_else(unknown)?;
-    let Ok(Endpoint::Jobs(action)) = Route::find(&method, uri.path()).map(|route| route.operation.endpoint)
-    else {
-        return Err(unknown());
-    };
-    let lineside_jobs::Answer { status, headers, body } = match JobRequest::of_url(action, &uri) {
-        Ok(request) => service.fetch(request.ok_or_else(unknown)?).await,
-        Err(rejection) => service::collected(Err(rejection)).await,
-    };
-    Ok((JobsAnswer { status, headers }, body))
+) -> BoxFuture<'a, Result<(JobsAnswer, Bytes), Fault>> {
+    Box::pin(async move {
+        let owner = Owner::from_bytes(&request.owner).ok_or_else(|| invalid("owner: invalid value"))?;
+        let who = Who::Internal { owner, is_operator: request.operator };
+        let service =
+            JobService { is_forwarded: true, ..JobService::new(gateway, jobs, &Caller::internal(who)) };
+        let unknown = || invalid("target: it is not a request that a gateway forwards");
+        let (method, uri) =
+            request.method.parse().ok().zip(request.target.parse::<Uri>().ok()).ok_or_else(unknown)?;
+        let Ok(Endpoint::Jobs(action)) =
+            Route::find(&method, uri.path()).map(|route| route.operation.endpoint)
+        else {
+            return Err(unknown());
+        };
+        let lineside_jobs::Answer { status, headers, body } = match JobRequest::of_url(action, &uri) {
+            Ok(request) => service.fetch(request.ok_or_else(unknown)?).await,
+            Err(rejection) => service::collected(Err(rejection)).await,
+        };
+        Ok((JobsAnswer { status, headers }, body))
+    })
 }

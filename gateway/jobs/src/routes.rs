@@ -1,5 +1,6 @@
 //! The job service over HTTP.
 
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
     errors::Rejection,
@@ -27,29 +28,31 @@ pub struct Secret {
 ///
 /// # Errors
 /// The request is invalid, or the service rejects it.
-pub async fn answer(
-    ctx: &mut RequestContext<'_>,
+pub fn answer<'a>(
+    ctx: &'a mut RequestContext<'_>,
     service: JobService,
     action: JobAction,
-    target: Option<&Target<'_>>,
-) -> Result<HttpResponse, Rejection> {
-    match (JobRequest::of_url(action, &ctx.head.uri)?, action) {
-        // A client gets streams. The chunks that they are made of travel between gateways.
-        (Some(JobRequest::Changes(_)), _) => feed::answer(service, events::last_seen(&ctx.head.headers)),
-        (Some(JobRequest::FileContent(file @ FileId { of_batch: Some(_), .. }, None)), _) => {
-            batch_results::whole(service, file).await
+    target: Option<&'a Target<'_>>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        match (JobRequest::of_url(action, &ctx.head.uri)?, action) {
+            // A client gets streams. The chunks that they are made of travel between gateways.
+            (Some(JobRequest::Changes(_)), _) => feed::answer(service, events::last_seen(&ctx.head.headers)),
+            (Some(JobRequest::FileContent(file @ FileId { of_batch: Some(_), .. }, None)), _) => {
+                batch_results::whole(service, file).await
+            }
+            (Some(request), _) => service.call(request).await,
+            (None, JobAction::Events) => {
+                let id = request::id(request::name_in(&ctx.head.uri))?;
+                events::answer(service, id, events::last_seen(&ctx.head.headers)).await
+            }
+            (None, JobAction::Create) => submit::create(ctx, &service, target).await,
+            (None, JobAction::CreateFile) => files::create(ctx, service.local()?).await,
+            (None, JobAction::CreateBatch) => batches::create(ctx, &service).await,
+            (None, _) => {
+                let key = service.local()?.secret.of(service.caller.owner());
+                Ok(HttpResponse::json(StatusCode::OK, &Secret { key }))
+            }
         }
-        (Some(request), _) => service.call(request).await,
-        (None, JobAction::Events) => {
-            let id = request::id(request::name_in(&ctx.head.uri))?;
-            events::answer(service, id, events::last_seen(&ctx.head.headers)).await
-        }
-        (None, JobAction::Create) => submit::create(ctx, &service, target).await,
-        (None, JobAction::CreateFile) => files::create(ctx, service.local()?).await,
-        (None, JobAction::CreateBatch) => batches::create(ctx, &service).await,
-        (None, _) => {
-            let key = service.local()?.secret.of(service.caller.owner());
-            Ok(HttpResponse::json(StatusCode::OK, &Secret { key }))
-        }
-    }
+    })
 }

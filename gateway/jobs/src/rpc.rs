@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http::{StatusCode, header};
 use lineside_gateway_core::errors::{Rejection, invalid};
 use lineside_wire::{Fault, FaultCode};
@@ -75,22 +76,24 @@ impl JobCall {
     ///
     /// # Errors
     /// Those that the same request has over HTTP.
-    pub async fn call(self, service: &JobService) -> Result<Value, Fault> {
-        let response = match self {
-            Self::Submit { document, wait } => {
-                collected(
-                    Box::pin(submit::submit(service, &document, JobHeaders::default(), wait, None)).await,
-                )
-                .await
+    pub fn call(self, service: &JobService) -> BoxFuture<'_, Result<Value, Fault>> {
+        Box::pin(async move {
+            let response = match self {
+                Self::Submit { document, wait } => {
+                    collected(
+                        Box::pin(submit::submit(service, &document, JobHeaders::default(), wait, None)).await,
+                    )
+                    .await
+                }
+                Self::Request(request) => service.fetch(request).await,
+            };
+            let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+            if !status.is_success() {
+                return Err(fault(status, &response));
             }
-            Self::Request(request) => service.fetch(request).await,
-        };
-        let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        if !status.is_success() {
-            return Err(fault(status, &response));
-        }
-        serde_json::from_slice(&response.body)
-            .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))
+            serde_json::from_slice(&response.body)
+                .map_err(|error| Fault::new(FaultCode::Internal, error.to_string()))
+        })
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::{HeaderName, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use hyper::body::Body as _;
@@ -55,60 +55,66 @@ pub struct JobRun {
 pub(crate) type Router = Arc<dyn Fn(JobRun) -> BoxFuture<'static, Response<OutBody>> + Send + Sync>;
 
 /// Runs the jobs of this gateway until it leaves.
-pub async fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) {
-    let mut keys = gateway.shared.keys_changed.subscribe();
-    // Before that, nobody's key is known to be good.
-    let leaves = tokio::select! {
-        known = keys.wait_for(|changes| *changes > 0) => known.is_err(),
-        () = gateway.leaving.cancelled() => true,
-    };
-    if leaves {
-        return;
-    }
-    gateway.cluster.in_background();
-    if let Some(keeper) = jobs.keeper.get()
-        && let Err(error) = keeper.hold().await
-    {
-        tracing::error!(%error, "jobs that other members took over may run here too: the job store is \
-                                 failing");
-    }
-    let work =
-        JobRuns { gateway: Arc::clone(&gateway), jobs: Arc::clone(&jobs), router, running: Arc::default() };
-    let runner = match Runner::new(Arc::clone(&jobs.store), Arc::new(work), jobs.clock.clone()) {
-        Ok(runner) => runner,
-        Err(error) => {
-            return tracing::error!(%error, "jobs are accepted but not run: their thread cannot start");
+pub fn serve(gateway: Arc<Gateway>, jobs: Arc<Jobs>, router: Router) -> LocalBoxFuture<'static, ()> {
+    Box::pin(async move {
+        let mut keys = gateway.shared.keys_changed.subscribe();
+        // Before that, nobody's key is known to be good.
+        let leaves = tokio::select! {
+            known = keys.wait_for(|changes| *changes > 0) => known.is_err(),
+            () = gateway.leaving.cancelled() => true,
+        };
+        if leaves {
+            return;
         }
-    };
-    let (stop, stopped) = watch::channel(false);
-    let out_of_time = async {
-        gateway.leaving.cancelled().await;
-        stop.send_replace(true);
-        let drain_max = gateway.shared.config().drain_max;
-        tokio::time::sleep(drain_max).await;
-    };
-    let revocations = async {
-        loop {
-            cancel_revoked(&gateway, &jobs).await;
-            if keys.changed().await.is_err() {
-                return std::future::pending().await;
+        gateway.cluster.in_background();
+        if let Some(keeper) = jobs.keeper.get()
+            && let Err(error) = keeper.hold().await
+        {
+            tracing::error!(%error, "jobs that other members took over may run here too: the job store is \
+                                     failing");
+        }
+        let work = JobRuns {
+            gateway: Arc::clone(&gateway),
+            jobs: Arc::clone(&jobs),
+            router,
+            running: Arc::default(),
+        };
+        let runner = match Runner::new(Arc::clone(&jobs.store), Arc::new(work), jobs.clock.clone()) {
+            Ok(runner) => runner,
+            Err(error) => {
+                return tracing::error!(%error, "jobs are accepted but not run: their thread cannot start");
             }
+        };
+        let (stop, stopped) = watch::channel(false);
+        let out_of_time = async {
+            gateway.leaving.cancelled().await;
+            stop.send_replace(true);
+            let drain_max = gateway.shared.config().drain_max;
+            tokio::time::sleep(drain_max).await;
+        };
+        let revocations = async {
+            loop {
+                cancel_revoked(&gateway, &jobs).await;
+                if keys.changed().await.is_err() {
+                    return std::future::pending().await;
+                }
+            }
+        };
+        let models = ServedModels(&gateway);
+        let copied = async { jobs.keeper.wait().await.run().await };
+        tokio::select! {
+            () = webhook::tell(&gateway.shared, &jobs) => {}
+            () = async { runner.run(stopped).await; jobs.brokers.close().await } => {}
+            () = out_of_time => tracing::warn!("jobs were still running after drain_within: they run again after \
+                                                the next start"),
+            () = revocations => {}
+            () = jobs.brokers.run(&jobs.store, &models, &gateway.leaving) => {}
+            () = copied => {}
         }
-    };
-    let models = ServedModels(&gateway);
-    let copied = async { jobs.keeper.wait().await.run().await };
-    tokio::select! {
-        () = webhook::tell(&gateway.shared, &jobs) => {}
-        () = async { runner.run(stopped).await; jobs.brokers.close().await } => {}
-        () = out_of_time => tracing::warn!("jobs were still running after drain_within: they run again after \
-                                            the next start"),
-        () = revocations => {}
-        () = jobs.brokers.run(&jobs.store, &models, &gateway.leaving) => {}
-        () = copied => {}
-    }
-    if let Some(keeper) = jobs.keeper.get() {
-        keeper.finish().await;
-    }
+        if let Some(keeper) = jobs.keeper.get() {
+            keeper.finish().await;
+        }
+    })
 }
 
 /// Cancels the jobs of keys that are not valid any more.

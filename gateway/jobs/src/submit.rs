@@ -4,6 +4,7 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode, header};
 use lineside_brokers::AUTO_ROUTE;
 use lineside_gateway_api::rerank;
@@ -70,49 +71,51 @@ pub fn later(
 
 impl AsyncRequest {
     /// Takes the request: `202` once it is on the disk, or its own answer if that is there in time.
-    pub async fn submit(
+    pub fn submit<'a>(
         self,
-        ctx: &mut RequestContext<'_>,
-        target: Option<&Target<'_>>,
-    ) -> Result<HttpResponse, Rejection> {
-        let Self { jobs, endpoint, wait } = self;
-        let headers = JobHeaders::of(&ctx.head.headers)?;
-        let webhook = webhook(&jobs, headers.webhook, headers.webhook_events.as_deref())?;
-        let _storing = begin(ctx.caller, &jobs, headers.idempotency_key.as_deref())?;
-        let (body, _room) = ctx.body().await?;
-        let json_length = headers::json_length(&ctx.head.headers, body.len())?;
-        let json = body.slice(..json_length.unwrap_or(body.len()));
-        let probe = worker_pool::run(json.len(), move || Probe::of(&json).owned()).await;
-        let scope = Scope::of(ctx.gateway, ctx.caller);
-        let (model, version) = scope.model_of(endpoint, target, ctx.head.uri.query(), &probe)?;
-        let path = ctx.head.uri.path_and_query().map_or("/", |path| path.as_str());
-        let request = Request {
-            method: ctx.head.method.to_string(),
-            target: path.to_owned(),
-            headers: options::kept(&ctx.head.headers),
-            body: body.clone(),
-        };
-        let job = NewJob {
-            owner: ctx.caller.owner(),
-            model,
-            version,
-            request: scope.with_egress(request),
-            priority: probe.priority().or(headers.priority).unwrap_or_default(),
-            scheduled_at: headers.scheduled_at,
-            cancel_at: headers.cancel_after.map(after),
-            idempotency_key: headers.idempotency_key,
-            webhook,
-            part_of: None,
-        };
-        let job = store(&jobs, job, wait).await?;
-        if job.status.is_final()
-            && let Some(answer) = jobs.store.answer(job.id).await.map_err(refused)?
-        {
-            let mut answer = service::as_it_was(ctx.shared(), answer)?;
-            answer.headers.extend([APPLIED, location(&job)]);
-            return Ok(answer);
-        }
-        Ok(receipt(&job))
+        ctx: &'a mut RequestContext<'_>,
+        target: Option<&'a Target<'_>>,
+    ) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+        Box::pin(async move {
+            let Self { jobs, endpoint, wait } = self;
+            let headers = JobHeaders::of(&ctx.head.headers)?;
+            let webhook = webhook(&jobs, headers.webhook, headers.webhook_events.as_deref())?;
+            let _storing = begin(ctx.caller, &jobs, headers.idempotency_key.as_deref())?;
+            let (body, _room) = ctx.body().await?;
+            let json_length = headers::json_length(&ctx.head.headers, body.len())?;
+            let json = body.slice(..json_length.unwrap_or(body.len()));
+            let probe = worker_pool::run(json.len(), move || Probe::of(&json).owned()).await;
+            let scope = Scope::of(ctx.gateway, ctx.caller);
+            let (model, version) = scope.model_of(endpoint, target, ctx.head.uri.query(), &probe)?;
+            let path = ctx.head.uri.path_and_query().map_or("/", |path| path.as_str());
+            let request = Request {
+                method: ctx.head.method.to_string(),
+                target: path.to_owned(),
+                headers: options::kept(&ctx.head.headers),
+                body: body.clone(),
+            };
+            let job = NewJob {
+                owner: ctx.caller.owner(),
+                model,
+                version,
+                request: scope.with_egress(request),
+                priority: probe.priority().or(headers.priority).unwrap_or_default(),
+                scheduled_at: headers.scheduled_at,
+                cancel_at: headers.cancel_after.map(after),
+                idempotency_key: headers.idempotency_key,
+                webhook,
+                part_of: None,
+            };
+            let job = store(&jobs, job, wait).await?;
+            if job.status.is_final()
+                && let Some(answer) = jobs.store.answer(job.id).await.map_err(refused)?
+            {
+                let mut answer = service::as_it_was(ctx.shared(), answer)?;
+                answer.headers.extend([APPLIED, location(&job)]);
+                return Ok(answer);
+            }
+            Ok(receipt(&job))
+        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! The HTTP routes below `/v1/records`.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderValue, StatusCode, header};
 use lineside_gateway_core::{
     errors::{Rejection, invalid},
@@ -30,19 +31,21 @@ const CORRECTION_BYTES_MAX: usize = 4 << 10;
 ///
 /// # Errors
 /// As [`RecordService::call`].
-pub async fn answer(
-    ctx: &mut RequestContext<'_>,
+pub fn answer<'a>(
+    ctx: &'a mut RequestContext<'_>,
     service: RecordService,
     action: RecordAction,
-) -> Result<HttpResponse, Rejection> {
-    let body = if action == RecordAction::Correct { Some(ctx.json().await?) } else { None };
-    let json = body.as_ref().map_or(&[][..], |(json, _room)| json);
-    let mut response = respond(ctx, service, action, json).await.map_err(rejection)?;
-    response.headers.extend([
-        (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
-        (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
-    ]);
-    Ok(response)
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let body = if action == RecordAction::Correct { Some(ctx.json().await?) } else { None };
+        let json = body.as_ref().map_or(&[][..], |(json, _room)| json);
+        let mut response = respond(ctx, service, action, json).await.map_err(rejection)?;
+        response.headers.extend([
+            (header::CACHE_CONTROL, HeaderValue::from_static("no-store")),
+            (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+        ]);
+        Ok(response)
+    })
 }
 
 async fn respond(

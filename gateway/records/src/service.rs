@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use lineside_gateway_core::{
     auth::{Caller, Permission, Who},
     errors::invalid,
@@ -36,8 +37,8 @@ impl RecordService {
     ///
     /// # Errors
     /// The caller lacks the right, a param is invalid, the record does not exist, or its member does not respond.
-    pub async fn call(&self, call: Call, deadline: Instant) -> Result<Value, Fault> {
-        decode(self.json(call, deadline).await?).await
+    pub fn call(&self, call: Call, deadline: Instant) -> BoxFuture<'_, Result<Value, Fault>> {
+        Box::pin(async move { decode(self.json(call, deadline).await?).await })
     }
 
     pub(crate) fn shared(&self) -> &Shared {

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::LocalBoxFuture;
 use lineside_client::ClusterDiagnostic;
 use lineside_gateway_core::{
     auth::{Caller, Permission},
@@ -158,8 +159,10 @@ fn all_activity(services: &Services) -> ActivityResult {
 }
 
 /// Keeps the last hour, and tells the pages that are open. Never ends.
-pub async fn run(shard: &Shard) {
-    tokio::join!(tell(shard), ask_others(shard));
+pub fn run(shard: &Shard) -> LocalBoxFuture<'_, ()> {
+    Box::pin(async move {
+        tokio::join!(tell(shard), ask_others(shard));
+    })
 }
 
 async fn tell(shard: &Shard) {

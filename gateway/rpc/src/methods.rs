@@ -344,7 +344,7 @@ pub async fn work(shard: &Shard, caller: &Caller, work: Work, deadline: Instant)
         }
         Work::ListStations => Ok(RpcResult::Stations(stations::list(shard, caller, deadline).await)),
         Work::Records(call) => {
-            Box::pin(shard.record_service(caller).call(*call, deadline)).await.map(RpcResult::Scoped)
+            shard.record_service(caller).call(*call, deadline).await.map(RpcResult::Scoped)
         }
         Work::Manage(call) => Box::pin(call.run(shard, caller, deadline)).await.map(RpcResult::Scoped),
         Work::TriggerStation(params) => {

@@ -111,30 +111,41 @@ pub(crate) async fn trigger(shard: &Shard, caller: &Caller, params: TriggerParam
 }
 
 /// `GET /v1/stations`.
-pub async fn answer_list(shard: &Shard, ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    let _permit = ctx.enter()?;
-    Ok(HttpResponse::json(StatusCode::OK, &list(shard, ctx.caller, ctx.deadline(None)).await))
+pub fn answer_list<'a>(
+    shard: &'a Shard,
+    ctx: &'a mut RequestContext<'_>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let _permit = ctx.enter()?;
+        Ok(HttpResponse::json(StatusCode::OK, &list(shard, ctx.caller, ctx.deadline(None)).await))
+    })
 }
 
 /// `POST /v1/stations/{station}/trigger`.
-pub async fn answer_trigger(shard: &Shard, ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    #[derive(Default, Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Body {
-        part: Option<Part>,
-    }
+pub fn answer_trigger<'a>(
+    shard: &'a Shard,
+    ctx: &'a mut RequestContext<'_>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        #[derive(Default, Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Body {
+            part: Option<Part>,
+        }
 
-    let station = route::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
-    let (json, _room) = ctx.json().await?;
-    let body = if json.trim_ascii().is_empty() { Ok(Body::default()) } else { serde_json::from_slice(&json) };
-    let Body { part } = body.map_err(|error| {
-        Rejection::bad_request(format!(
-            "the body must be empty, or JSON such as {{\"part\":\"4711\"}}: {error}"
-        ))
-    })?;
-    let _permit = ctx.enter()?;
-    let result = trigger(shard, ctx.caller, TriggerParams { station, part }).await.map_err(rejection)?;
-    Ok(HttpResponse::json(StatusCode::OK, &result))
+        let station = route::station_of(ctx.head.uri.path()).unwrap_or_default().into_owned();
+        let (json, _room) = ctx.json().await?;
+        let body =
+            if json.trim_ascii().is_empty() { Ok(Body::default()) } else { serde_json::from_slice(&json) };
+        let Body { part } = body.map_err(|error| {
+            Rejection::bad_request(format!(
+                "the body must be empty, or JSON such as {{\"part\":\"4711\"}}: {error}"
+            ))
+        })?;
+        let _permit = ctx.enter()?;
+        let result = trigger(shard, ctx.caller, TriggerParams { station, part }).await.map_err(rejection)?;
+        Ok(HttpResponse::json(StatusCode::OK, &result))
+    })
 }
 
 fn rejection(fault: Fault) -> Rejection {

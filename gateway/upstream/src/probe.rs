@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -17,27 +17,31 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 impl Upstream {
     /// Probes the URLs whose circuit breaker is open, so that no request has to. It never returns, and sends nothing while
     /// all are closed, except for one probe after a call that was given up without a response.
-    pub async fn maintain(self: Arc<Self>) {
-        let urls = join_all((0..self.config().urls.len()).map(|url| self.maintain_url(url)));
-        join(urls, self.maintain_credentials()).await;
+    pub fn maintain(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let urls = join_all((0..self.config().urls.len()).map(|url| self.maintain_url(url)));
+            join(urls, self.maintain_credentials()).await;
+        })
     }
 
     /// Probes every URL now, with the key. It is not charged to the budget.
     ///
     /// # Errors
     /// That of the first URL that cannot be reached, rejects the key, or speaks another protocol.
-    pub async fn probe(self: &Arc<Self>, deadline: Instant) -> Result<(), UpstreamError> {
-        let urls = self.config().urls.len();
-        let results = join_all((0..urls).map(|url| self.probe_url(url, deadline))).await;
-        for (result, number) in results.into_iter().zip(1..) {
-            let Err(mut error) = result else { continue };
-            if urls > 1 {
-                error.fault.message = format!("URL {number} of {urls}: {}", error.fault.message);
+    pub fn probe(self: &Arc<Self>, deadline: Instant) -> BoxFuture<'_, Result<(), UpstreamError>> {
+        Box::pin(async move {
+            let urls = self.config().urls.len();
+            let results = join_all((0..urls).map(|url| self.probe_url(url, deadline))).await;
+            for (result, number) in results.into_iter().zip(1..) {
+                let Err(mut error) = result else { continue };
+                if urls > 1 {
+                    error.fault.message = format!("URL {number} of {urls}: {}", error.fault.message);
+                }
+                return Err(error);
             }
-            return Err(error);
-        }
-        self.admission().forget_problems();
-        Ok(())
+            self.admission().forget_problems();
+            Ok(())
+        })
     }
 
     async fn maintain_url(self: &Arc<Self>, url: usize) {

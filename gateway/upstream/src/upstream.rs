@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use lineside_wire::{GenerateParams, InferParams, ModelInfo, PayloadBuilder, Task};
 use tokio::{sync::Notify, time::Instant};
 
@@ -112,55 +113,63 @@ impl Upstream {
     }
 
     /// Runs tensors or a task. `params.model` is ignored; `params.version` is passed on where the protocol has versions.
-    pub async fn infer(
-        self: &Arc<Self>,
-        params: &InferParams,
-        payload: &PayloadBuilder,
-        forwarding: Forwarding<'_>,
-    ) -> Result<UpstreamReply, UpstreamError> {
-        use Protocol::{Lineside, Oip, OpenAi};
+    pub fn infer<'a>(
+        self: &'a Arc<Self>,
+        params: &'a InferParams,
+        payload: &'a PayloadBuilder,
+        forwarding: Forwarding<'a>,
+    ) -> BoxFuture<'a, Result<UpstreamReply, UpstreamError>> {
+        Box::pin(async move {
+            use Protocol::{Lineside, Oip, OpenAi};
 
-        match (params.task, self.config.protocol) {
-            (None, Lineside | Oip) => oip::infer(self, params, payload, forwarding).await,
-            (Some(Task::Predict), Lineside) => lineside::predict(self, params, payload, forwarding).await,
-            (Some(Task::Embed), Lineside | OpenAi) => openai::embed(self, params, payload, forwarding).await,
-            (None, OpenAi) => Err(self.unsupported("tensors need the protocol `oip` or `lineside`")),
-            (Some(Task::Predict), Oip | OpenAi) => {
-                Err(self.unsupported("predictions need the protocol `lineside`"))
+            match (params.task, self.config.protocol) {
+                (None, Lineside | Oip) => oip::infer(self, params, payload, forwarding).await,
+                (Some(Task::Predict), Lineside) => lineside::predict(self, params, payload, forwarding).await,
+                (Some(Task::Embed), Lineside | OpenAi) => {
+                    openai::embed(self, params, payload, forwarding).await
+                }
+                (None, OpenAi) => Err(self.unsupported("tensors need the protocol `oip` or `lineside`")),
+                (Some(Task::Predict), Oip | OpenAi) => {
+                    Err(self.unsupported("predictions need the protocol `lineside`"))
+                }
+                (Some(Task::Embed), Oip) => {
+                    Err(self.unsupported("embeddings need the protocol `openai` or `lineside`"))
+                }
             }
-            (Some(Task::Embed), Oip) => {
-                Err(self.unsupported("embeddings need the protocol `openai` or `lineside`"))
-            }
-        }
+        })
     }
 
     /// Starts a generation, and waits for its first token. `prompt` is the document that nodes read; `patience` is the
     /// longest wait from one token to the next.
-    pub async fn generate(
-        self: &Arc<Self>,
-        params: &GenerateParams,
-        prompt: &Bytes,
+    pub fn generate<'a>(
+        self: &'a Arc<Self>,
+        params: &'a GenerateParams,
+        prompt: &'a Bytes,
         patience: Duration,
-        forwarding: Forwarding<'_>,
-    ) -> Result<UpstreamStream, UpstreamError> {
-        if self.config.protocol == Protocol::Oip {
-            return Err(self.unsupported("text generation needs the protocol `openai` or `lineside`"));
-        }
-        openai::generate(self, params, prompt, patience, forwarding).await
+        forwarding: Forwarding<'a>,
+    ) -> BoxFuture<'a, Result<UpstreamStream, UpstreamError>> {
+        Box::pin(async move {
+            if self.config.protocol == Protocol::Oip {
+                return Err(self.unsupported("text generation needs the protocol `openai` or `lineside`"));
+            }
+            openai::generate(self, params, prompt, patience, forwarding).await
+        })
     }
 
     /// Asks what the upstream says of a model, in the version that serves. It is not charged to the budget.
     /// `ModelInfo::name` is a placeholder where `model` is no valid name.
-    pub async fn describe(
-        self: &Arc<Self>,
-        model: &str,
+    pub fn describe<'a>(
+        self: &'a Arc<Self>,
+        model: &'a str,
         deadline: Instant,
-    ) -> Result<ModelInfo, UpstreamError> {
-        match self.config.protocol {
-            Protocol::Lineside => lineside::describe(self, model, deadline).await,
-            Protocol::Oip => oip::describe(self, model, deadline).await,
-            Protocol::OpenAi => openai::describe(self, model, deadline).await,
-        }
+    ) -> BoxFuture<'a, Result<ModelInfo, UpstreamError>> {
+        Box::pin(async move {
+            match self.config.protocol {
+                Protocol::Lineside => lineside::describe(self, model, deadline).await,
+                Protocol::Oip => oip::describe(self, model, deadline).await,
+                Protocol::OpenAi => openai::describe(self, model, deadline).await,
+            }
+        })
     }
 
     /// The counted error for a request that the protocol cannot carry.

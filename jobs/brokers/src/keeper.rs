@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{LocalBoxFuture, join, join_all};
 use lineside_jobs::{JobStore, Owner};
 use lineside_wire::NodeId;
 use tokio::time::{Instant, sleep, timeout};
@@ -73,64 +73,79 @@ impl Brokers {
     }
 
     /// Carries messages and answers until it is dropped, which loses none. From `leaving` on, no further message is taken.
-    pub async fn run(&self, store: &Arc<dyn JobStore>, models: &dyn Models, leaving: &CancellationToken) {
-        let owner = Owner::Certificate(self.member.id);
-        #[cfg(feature = "mqtt")]
-        let edge_nodes = crate::mqtt::sparkplug::EdgeNodes::of(self.all.iter().map(|(config, _)| config));
-        let bytes_max = self.bytes_max;
-        let desk = |(config, standing)| Desk {
-            config,
-            standing,
-            store,
-            owner,
-            bytes_max,
-            models,
-            leaving,
-            size_limit: SizeLimit::default(),
+    pub fn run<'a>(
+        &'a self,
+        store: &'a Arc<dyn JobStore>,
+        models: &'a dyn Models,
+        leaving: &'a CancellationToken,
+    ) -> LocalBoxFuture<'a, ()> {
+        Box::pin(async move {
+            let owner = Owner::Certificate(self.member.id);
             #[cfg(feature = "mqtt")]
-            results: edge_nodes.results(config),
-        };
-        let desks: Vec<_> = self.all.iter().map(|(config, standing)| desk((config, standing))).collect();
-        let kept = desks.iter().map(|desk| async move {
-            let config = desk.config;
-            match config.kind {
-                Kind::Folder => {
-                    let workers = folder::Workers::default();
-                    keep(desk, async || {
-                        folder::connect(config, &self.member, desk.standing, &workers, bytes_max).await
-                    })
-                    .await;
-                }
+            let edge_nodes = crate::mqtt::sparkplug::EdgeNodes::of(self.all.iter().map(|(config, _)| config));
+            let bytes_max = self.bytes_max;
+            let desk = |(config, standing)| Desk {
+                config,
+                standing,
+                store,
+                owner,
+                bytes_max,
+                models,
+                leaving,
+                size_limit: SizeLimit::default(),
                 #[cfg(feature = "mqtt")]
-                Kind::Mqtt => {
-                    keep(desk, async || crate::mqtt::v5::connect(config, &self.member, desk.standing).await)
+                results: edge_nodes.results(config),
+            };
+            let desks: Vec<_> = self.all.iter().map(|(config, standing)| desk((config, standing))).collect();
+            let kept = desks.iter().map(|desk| async move {
+                let config = desk.config;
+                match config.kind {
+                    Kind::Folder => {
+                        let workers = folder::Workers::default();
+                        keep(desk, async || {
+                            folder::connect(config, &self.member, desk.standing, &workers, bytes_max).await
+                        })
                         .await;
+                    }
+                    #[cfg(feature = "mqtt")]
+                    Kind::Mqtt => {
+                        keep(desk, async || {
+                            crate::mqtt::v5::connect(config, &self.member, desk.standing).await
+                        })
+                        .await;
+                    }
+                    #[cfg(feature = "mqtt")]
+                    Kind::Mqtt3 => {
+                        keep(desk, async || {
+                            crate::mqtt::v3::connect(config, &self.member, desk.standing).await
+                        })
+                        .await;
+                    }
+                    #[cfg(feature = "rabbitmq")]
+                    Kind::RabbitMq => {
+                        keep(desk, async || crate::rabbitmq::connect(config, desk.standing).await).await;
+                    }
+                    #[cfg(feature = "kafka")]
+                    Kind::Kafka => {
+                        keep(desk, async || crate::kafka::connect(config, &self.member).await).await;
+                    }
+                    #[cfg(feature = "redis")]
+                    Kind::Redis => {
+                        keep(desk, async || crate::redis::connect(config, &self.member).await).await;
+                    }
+                    #[allow(unreachable_patterns, reason = "with all features every kind has its arm")]
+                    _ => desk.standing.lost(config.kind.missing_feature()),
                 }
+            });
+            let shown = async {
                 #[cfg(feature = "mqtt")]
-                Kind::Mqtt3 => {
-                    keep(desk, async || crate::mqtt::v3::connect(config, &self.member, desk.standing).await)
-                        .await;
-                }
-                #[cfg(feature = "rabbitmq")]
-                Kind::RabbitMq => {
-                    keep(desk, async || crate::rabbitmq::connect(config, desk.standing).await).await;
-                }
-                #[cfg(feature = "kafka")]
-                Kind::Kafka => keep(desk, async || crate::kafka::connect(config, &self.member).await).await,
-                #[cfg(feature = "redis")]
-                Kind::Redis => keep(desk, async || crate::redis::connect(config, &self.member).await).await,
-                #[allow(unreachable_patterns, reason = "with all features every kind has its arm")]
-                _ => desk.standing.lost(config.kind.missing_feature()),
-            }
-        });
-        let shown = async {
-            #[cfg(feature = "mqtt")]
-            edge_nodes.run(&desks, &self.member, &self.closing).await;
-            self.closed.cancel();
-        };
-        join(shown, join_all(kept)).await;
-        // There are none.
-        std::future::pending::<()>().await;
+                edge_nodes.run(&desks, &self.member, &self.closing).await;
+                self.closed.cancel();
+            };
+            join(shown, join_all(kept)).await;
+            // There are none.
+            std::future::pending::<()>().await;
+        })
     }
 
     /// Sends what is due before a deliberate disconnect: Sparkplug's NDEATH. [`Self::run`] must still be running.

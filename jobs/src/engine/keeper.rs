@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream};
 use lineside_wire::{ClusterId, NodeId};
 use tokio::{
     sync::{
@@ -155,22 +155,24 @@ impl Keeper {
     }
 
     /// Does its work. Never ends.
-    pub async fn run(&self) {
-        let connected = async {
-            match &self.nats {
-                Some(nats) => nats.run().await,
-                None => std::future::pending().await,
-            }
-        };
-        let copied = self.copy_older();
-        tokio::join!(
-            connected,
-            copied,
-            self.follow(),
-            self.give_signs(),
-            self.watch_members(),
-            self.let_run()
-        );
+    pub fn run(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let connected = async {
+                match &self.nats {
+                    Some(nats) => nats.run().await,
+                    None => std::future::pending().await,
+                }
+            };
+            let copied = self.copy_older();
+            tokio::join!(
+                connected,
+                copied,
+                self.follow(),
+                self.give_signs(),
+                self.watch_members(),
+                self.let_run()
+            );
+        })
     }
 
     /// Copies what was taken before there were servers.
@@ -210,13 +212,15 @@ impl Keeper {
     }
 
     /// Tells what ended while this gateway left, for as long as it has time: others would run it again.
-    pub async fn finish(&self) {
-        /// A job's end takes milliseconds.
-        const WITHIN: Duration = Duration::from_secs(2);
-        let told = async { while self.settle(&mut None).await.is_ok_and(|is_more| is_more) {} };
-        if tokio::time::timeout(WITHIN, told).await.is_err() {
-            info!("ends of jobs are told to the servers with the copies after the next start");
-        }
+    pub fn finish(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            /// A job's end takes milliseconds.
+            const WITHIN: Duration = Duration::from_secs(2);
+            let told = async { while self.settle(&mut None).await.is_ok_and(|is_more| is_more) {} };
+            if tokio::time::timeout(WITHIN, told).await.is_err() {
+                info!("ends of jobs are told to the servers with the copies after the next start");
+            }
+        })
     }
 
     /// Tells the engine of what ended, and asks it about what is held.

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use lineside_certs::{
     CertificateRequest, Clock, Identity, JOIN_EXPORTER_LABEL, PresentedAuthority, RENEW_EXPORTER_LABEL,
     Token, join_client_config, join_server_name,
@@ -51,20 +52,22 @@ const CALL: RequestId = RequestId(1);
 ///
 /// # Errors
 /// See [`JoinError`].
-pub async fn join(
+pub fn join<'a>(
     address: SocketAddr,
-    token: &Token,
+    token: &'a Token,
     role: Role,
-    name: &str,
-    request: &CertificateRequest,
-) -> Result<Enrolled, JoinError> {
-    let joiner = Joiner { address, authority: token.authority(), sent: &AtomicBool::new(false) };
-    let binding = (JOIN_EXPORTER_LABEL, &token.id().0[..]);
-    let ask = |exporter: &[u8; 32]| {
-        let params = request.join_params(token, role, name, exporter);
-        Some(encode(method::ENROL_JOIN, &params))
-    };
-    joiner.ask(binding, ask).await
+    name: &'a str,
+    request: &'a CertificateRequest,
+) -> BoxFuture<'a, Result<Enrolled, JoinError>> {
+    Box::pin(async move {
+        let joiner = Joiner { address, authority: token.authority(), sent: &AtomicBool::new(false) };
+        let binding = (JOIN_EXPORTER_LABEL, &token.id().0[..]);
+        let ask = |exporter: &[u8; 32]| {
+            let params = request.join_params(token, role, name, exporter);
+            Some(encode(method::ENROL_JOIN, &params))
+        };
+        joiner.ask(binding, ask).await
+    })
 }
 
 /// Asks the member at `address` for a new certificate in the place of one that is over, or that others refuse. The
@@ -72,19 +75,21 @@ pub async fn join(
 ///
 /// # Errors
 /// See [`RenewExpiredError`].
-pub async fn renew_expired(
+pub fn renew_expired<'a>(
     address: SocketAddr,
-    present: &Identity,
-    request: &CertificateRequest,
-) -> Result<Enrolled, RenewExpiredError> {
-    let authority = present.trust().issuing_authority();
-    let joiner = Joiner { address, authority: &authority, sent: &AtomicBool::new(false) };
-    let ask = |exporter: &[u8; 32]| {
-        let params = request.renew_expired_params(present, exporter)?;
-        Some(encode(method::ENROL_RENEW, &params))
-    };
-    let answer = joiner.ask((RENEW_EXPORTER_LABEL, &[]), ask).await;
-    answer.map_err(|error| RenewExpiredError::of(error, address))
+    present: &'a Identity,
+    request: &'a CertificateRequest,
+) -> BoxFuture<'a, Result<Enrolled, RenewExpiredError>> {
+    Box::pin(async move {
+        let authority = present.trust().issuing_authority();
+        let joiner = Joiner { address, authority: &authority, sent: &AtomicBool::new(false) };
+        let ask = |exporter: &[u8; 32]| {
+            let params = request.renew_expired_params(present, exporter)?;
+            Some(encode(method::ENROL_RENEW, &params))
+        };
+        let answer = joiner.ask((RENEW_EXPORTER_LABEL, &[]), ask).await;
+        answer.map_err(|error| RenewExpiredError::of(error, address))
+    })
 }
 
 fn encode<P: Serialize>(method: &'static str, params: &P) -> EncodedFrame {

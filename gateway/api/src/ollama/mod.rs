@@ -11,6 +11,7 @@ mod response;
 
 use std::borrow::Cow;
 
+use futures_util::future::BoxFuture;
 use lineside_gateway_core::{
     auth::Permission, errors::Rejection, request_context::RequestContext, response::HttpResponse,
     route::OllamaAction,
@@ -22,28 +23,33 @@ pub use models::{Models, Show, Version};
 use response::Form;
 pub use response::Part;
 
-pub async fn answer(ctx: &mut RequestContext<'_>, action: OllamaAction) -> Result<HttpResponse, Rejection> {
-    // Before the body is looked at, which says for which model.
-    let permission = match action {
-        OllamaAction::Chat | OllamaAction::Generate | OllamaAction::Embed | OllamaAction::EmbedOne => {
-            Some(Permission::Infer)
+pub fn answer<'a>(
+    ctx: &'a mut RequestContext<'_>,
+    action: OllamaAction,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        // Before the body is looked at, which says for which model.
+        let permission = match action {
+            OllamaAction::Chat | OllamaAction::Generate | OllamaAction::Embed | OllamaAction::EmbedOne => {
+                Some(Permission::Infer)
+            }
+            OllamaAction::Show => Some(Permission::Models),
+            OllamaAction::Tags | OllamaAction::Running | OllamaAction::Version => None,
+        };
+        if let Some(permission) = permission {
+            ctx.may(permission, None)?;
         }
-        OllamaAction::Show => Some(Permission::Models),
-        OllamaAction::Tags | OllamaAction::Running | OllamaAction::Version => None,
-    };
-    if let Some(permission) = permission {
-        ctx.may(permission, None)?;
-    }
-    match action {
-        OllamaAction::Chat => generation::answer(ctx, Form::Messages).await,
-        OllamaAction::Generate => generation::answer(ctx, Form::Prompt).await,
-        OllamaAction::Embed => embeddings::embed(ctx).await,
-        OllamaAction::EmbedOne => embeddings::embed_one(ctx).await,
-        OllamaAction::Tags => Ok(models::list(ctx, false)),
-        OllamaAction::Running => Ok(models::list(ctx, true)),
-        OllamaAction::Show => models::show(ctx).await,
-        OllamaAction::Version => Ok(models::version()),
-    }
+        match action {
+            OllamaAction::Chat => generation::answer(ctx, Form::Messages).await,
+            OllamaAction::Generate => generation::answer(ctx, Form::Prompt).await,
+            OllamaAction::Embed => embeddings::embed(ctx).await,
+            OllamaAction::EmbedOne => embeddings::embed_one(ctx).await,
+            OllamaAction::Tags => Ok(models::list(ctx, false)),
+            OllamaAction::Running => Ok(models::list(ctx, true)),
+            OllamaAction::Show => models::show(ctx).await,
+            OllamaAction::Version => Ok(models::version()),
+        }
+    })
 }
 
 /// Reads a request.

@@ -53,13 +53,17 @@ struct StreamOptions {
 }
 
 /// Answers a conversation.
-pub async fn chat(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    answer(ctx, |body| CompletionRequest::chat(body)).await.map_err(naming_prompt(PromptField::Messages))
+pub fn chat<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        answer(ctx, |body| CompletionRequest::chat(body)).await.map_err(naming_prompt(PromptField::Messages))
+    })
 }
 
 /// Goes on with a text.
-pub async fn complete(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    answer(ctx, |body| CompletionRequest::text(body)).await.map_err(naming_prompt(PromptField::Prompt))
+pub fn complete<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        answer(ctx, |body| CompletionRequest::text(body)).await.map_err(naming_prompt(PromptField::Prompt))
+    })
 }
 
 async fn answer(

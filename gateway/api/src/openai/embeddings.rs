@@ -4,6 +4,7 @@ use std::{borrow::Cow, slice::ChunksExact};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use lineside_gateway_core::{
     body::Reservation,
     encoding,
@@ -62,10 +63,12 @@ enum Encoding {
 }
 
 /// Answers a request for vectors.
-pub async fn embeddings(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    let (body, room) = ctx.json().await?;
-    let (request, room) = EmbeddingsRequest::decode(body, room).await?;
-    Ok(request.run(ctx.inference()?, room).await?.into_json_response())
+pub fn embeddings<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let (body, room) = ctx.json().await?;
+        let (request, room) = EmbeddingsRequest::decode(body, room).await?;
+        Ok(request.run(ctx.inference()?, room).await?.into_json_response())
+    })
 }
 
 impl EmbeddingsRequest {

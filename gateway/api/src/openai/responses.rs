@@ -16,7 +16,7 @@ mod tools;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use http::StatusCode;
 use lineside_gateway_core::{
     auth::Permission,
@@ -42,34 +42,39 @@ pub use request::ResponsesRequest;
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Creates a response.
-pub async fn respond(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    let (body, room) = ctx.json().await?;
-    let body = repair_surrogates(body);
-    let name = request::model(&body).map_err(|fault| encoding::or_encoding(&body, fault))?;
-    ctx.may(Permission::Infer, name.as_deref().map(|name| split_tag(name).0))?;
-    let request = ResponsesRequest::parse(&body)?;
-    drop(body);
-    let inference = ctx.inference()?;
-    let model = inference.language_model(name.as_deref(), None)?;
-    let chat = GenerationRequest::new(&model, &request.options, &request.prompt())?;
-    let (echo, is_stream) = request.into_echo();
-    drop(room);
-    let name = name.unwrap_or_else(|| model.name.as_str().to_owned());
-    let response = Response::new(new_request_id().to_str().unwrap_or_default(), name, echo, now());
-    let mut generation =
-        inference.generate(chat).await.map_err(Rejection::from).map_err(naming_prompt(PromptField::Input))?;
-    let (flight, dropped) = (generation.flight(), generation.dropped());
-    let mut encoder = Encoder::new(response, is_stream);
-    let response = if is_stream {
-        let opening = stream::iter([encoder.take_events()]);
-        HttpResponse::events(opening.chain(stream::unfold(Some((encoder, generation)), next_events)))
-    } else {
-        while let Some(item) = generation.next().await? {
-            encoder.push(item, now());
-        }
-        HttpResponse::json(StatusCode::OK, encoder.response())
-    };
-    Ok(response.by(flight).dropped(dropped))
+pub fn respond<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let (body, room) = ctx.json().await?;
+        let body = repair_surrogates(body);
+        let name = request::model(&body).map_err(|fault| encoding::or_encoding(&body, fault))?;
+        ctx.may(Permission::Infer, name.as_deref().map(|name| split_tag(name).0))?;
+        let request = ResponsesRequest::parse(&body)?;
+        drop(body);
+        let inference = ctx.inference()?;
+        let model = inference.language_model(name.as_deref(), None)?;
+        let chat = GenerationRequest::new(&model, &request.options, &request.prompt())?;
+        let (echo, is_stream) = request.into_echo();
+        drop(room);
+        let name = name.unwrap_or_else(|| model.name.as_str().to_owned());
+        let response = Response::new(new_request_id().to_str().unwrap_or_default(), name, echo, now());
+        let mut generation = inference
+            .generate(chat)
+            .await
+            .map_err(Rejection::from)
+            .map_err(naming_prompt(PromptField::Input))?;
+        let (flight, dropped) = (generation.flight(), generation.dropped());
+        let mut encoder = Encoder::new(response, is_stream);
+        let response = if is_stream {
+            let opening = stream::iter([encoder.take_events()]);
+            HttpResponse::events(opening.chain(stream::unfold(Some((encoder, generation)), next_events)))
+        } else {
+            while let Some(item) = generation.next().await? {
+                encoder.push(item, now());
+            }
+            HttpResponse::json(StatusCode::OK, encoder.response())
+        };
+        Ok(response.by(flight).dropped(dropped))
+    })
 }
 
 /// A stream that has not ended.

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
 use lineside_gateway_core::{
     auth::Permission, cluster::LogControl, errors::Rejection, request_context::RequestContext,
@@ -147,21 +148,23 @@ fn as_level(directive: &str) -> Option<usize> {
 }
 
 /// Answers with the settings, after it has changed what a POST asks for.
-pub async fn logging(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    let log: Option<Arc<dyn LogControl>> = ctx.cluster().log();
-    let log = log.ok_or_else(|| {
-        let text =
-            "the log of this gateway cannot be seen or changed while it runs: use log.level in the settings";
-        Rejection::new(StatusCode::NOT_IMPLEMENTED, "NOT_IMPLEMENTED", text)
-    })?;
-    if ctx.head.method == Method::POST {
-        ctx.may(Permission::Logging, None)?;
-        let (body, _room) = ctx.json().await?;
-        let change: LogChange = repository::read(&body)?;
-        let directives = change.apply(&log.level()).map_err(Rejection::bad_request)?;
-        log.set_level(&directives).map_err(Rejection::bad_request)?;
-    }
-    Ok(HttpResponse::json(StatusCode::OK, &LogSettings::of(&log.level())))
+pub fn logging<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let log: Option<Arc<dyn LogControl>> = ctx.cluster().log();
+        let log = log.ok_or_else(|| {
+            let text =
+                "the log of this gateway cannot be seen or changed while it runs: use log.level in the settings";
+            Rejection::new(StatusCode::NOT_IMPLEMENTED, "NOT_IMPLEMENTED", text)
+        })?;
+        if ctx.head.method == Method::POST {
+            ctx.may(Permission::Logging, None)?;
+            let (body, _room) = ctx.json().await?;
+            let change: LogChange = repository::read(&body)?;
+            let directives = change.apply(&log.level()).map_err(Rejection::bad_request)?;
+            log.set_level(&directives).map_err(Rejection::bad_request)?;
+        }
+        Ok(HttpResponse::json(StatusCode::OK, &LogSettings::of(&log.level())))
+    })
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ mod statistics;
 
 use std::collections::BTreeSet;
 
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
     auth::Permission, errors::Rejection, models, request_context::RequestContext, response::HttpResponse,
@@ -49,10 +50,15 @@ pub fn models(ctx: &RequestContext<'_>) -> HttpResponse {
 }
 
 /// `GET /v2/models/{model}`.
-pub async fn model(ctx: &RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
-    let models = ctx.described(target).await;
-    let model = models::find(&models, &target.model, target.version.as_deref())?;
-    Ok(HttpResponse::json(StatusCode::OK, &ModelMetadata::of(model, &models)?))
+pub fn model<'a>(
+    ctx: &'a RequestContext<'_>,
+    target: &'a Target<'_>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let models = ctx.described(target).await;
+        let model = models::find(&models, &target.model, target.version.as_deref())?;
+        Ok(HttpResponse::json(StatusCode::OK, &ModelMetadata::of(model, &models)?))
+    })
 }
 
 /// `GET /v2/models/{model}/ready`.
@@ -63,8 +69,13 @@ pub fn model_ready(ctx: &RequestContext<'_>, target: &Target<'_>) -> Result<Http
 }
 
 /// `GET /v2/models/{model}/config`.
-pub async fn model_config(ctx: &RequestContext<'_>, target: &Target<'_>) -> Result<HttpResponse, Rejection> {
-    let models = ctx.described(target).await;
-    let model = models::find(&models, &target.model, target.version.as_deref())?;
-    Ok(HttpResponse::json(StatusCode::OK, &ModelConfig::of(model)))
+pub fn model_config<'a>(
+    ctx: &'a RequestContext<'_>,
+    target: &'a Target<'_>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let models = ctx.described(target).await;
+        let model = models::find(&models, &target.model, target.version.as_deref())?;
+        Ok(HttpResponse::json(StatusCode::OK, &ModelConfig::of(model)))
+    })
 }

@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, collections::VecDeque, time::Duration};
 
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
     auth::Permission,
@@ -28,55 +29,57 @@ const ATTACHED_BYTES_MAX: usize = 32 << 20;
 const BODY_WITHIN: Duration = Duration::from_secs(3600);
 
 /// Brings a model into the cluster, as its next version or as the one that the path names.
-pub async fn repository_push(
-    ctx: &mut RequestContext<'_>,
-    target: &Target<'_>,
-) -> Result<HttpResponse, Rejection> {
-    let wrong = |error: String| Rejection::from(Fault::new(FaultCode::InvalidRequest, error));
-    let name: ModelName = target.model.parse().map_err(|error| wrong(format!("{error}")))?;
-    let version = target.version.as_deref().map(str::parse::<ModelVersion>).transpose();
-    let version = version.map_err(|error| wrong(error.to_string()))?;
-    let options = options(ctx.head.uri.query()).map_err(wrong)?;
-    let mut attached = attached(ctx.head.uri.query()).map_err(wrong)?;
-    if codec::of_request(&ctx.head.headers)?.is_some() {
-        return Err(wrong("a model's file is sent as it is, without Content-Encoding".to_owned()));
-    }
-    let limits = BodyLimits {
-        bytes_max: MODEL_BYTES_MAX,
-        idle_max: ctx.shared().config().body_idle_max,
-        deadline: ctx.arrived() + BODY_WITHIN,
-        is_named: false,
-    };
-    let mut upload = ctx.cluster().receive_model(name, version, ctx.caller.to_string()).await?;
-    let mut bytes = 0;
-    loop {
-        let piece = body::next(ctx.body, limits).await.inspect_err(|_| ctx.state.broken = true)?;
-        let Some(mut piece) = piece else { break };
-        bytes += piece.len();
-        if limits.bytes_max < bytes {
-            let text = "HTTP accepts one file of at most 2 GiB: push a larger model, or one with external \
-                        weights, with `lineside models push`";
-            return Err(Fault::new(FaultCode::LimitExceeded, text).into());
+pub fn repository_push<'a>(
+    ctx: &'a mut RequestContext<'_>,
+    target: &'a Target<'_>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let wrong = |error: String| Rejection::from(Fault::new(FaultCode::InvalidRequest, error));
+        let name: ModelName = target.model.parse().map_err(|error| wrong(format!("{error}")))?;
+        let version = target.version.as_deref().map(str::parse::<ModelVersion>).transpose();
+        let version = version.map_err(|error| wrong(error.to_string()))?;
+        let options = options(ctx.head.uri.query()).map_err(wrong)?;
+        let mut attached = attached(ctx.head.uri.query()).map_err(wrong)?;
+        if codec::of_request(&ctx.head.headers)?.is_some() {
+            return Err(wrong("a model's file is sent as it is, without Content-Encoding".to_owned()));
         }
-        while let Some((name, left)) = attached.front_mut().filter(|_| !piece.is_empty()) {
-            let part = piece.split_to(piece.len().min(*left));
-            *left -= part.len();
-            upload.attach(name.clone(), part).await?;
-            if *left == 0 {
-                attached.pop_front();
+        let limits = BodyLimits {
+            bytes_max: MODEL_BYTES_MAX,
+            idle_max: ctx.shared().config().body_idle_max,
+            deadline: ctx.arrived() + BODY_WITHIN,
+            is_named: false,
+        };
+        let mut upload = ctx.cluster().receive_model(name, version, ctx.caller.to_string()).await?;
+        let mut bytes = 0;
+        loop {
+            let piece = body::next(ctx.body, limits).await.inspect_err(|_| ctx.state.broken = true)?;
+            let Some(mut piece) = piece else { break };
+            bytes += piece.len();
+            if limits.bytes_max < bytes {
+                let text = "HTTP accepts one file of at most 2 GiB: push a larger model, or one with external \
+                            weights, with `lineside models push`";
+                return Err(Fault::new(FaultCode::LimitExceeded, text).into());
             }
+            while let Some((name, left)) = attached.front_mut().filter(|_| !piece.is_empty()) {
+                let part = piece.split_to(piece.len().min(*left));
+                *left -= part.len();
+                upload.attach(name.clone(), part).await?;
+                if *left == 0 {
+                    attached.pop_front();
+                }
+            }
+            upload.write(piece).await?;
         }
-        upload.write(piece).await?;
-    }
-    ctx.state.body_read = true;
-    if let Some((name, left)) = attached.front() {
-        return Err(wrong(format!("the body ends {left} bytes before the end of {name}")));
-    }
-    // Whoever may call a pipeline runs its models. Before the push, which would tell whether they exist.
-    for model in upload.step_models().await? {
-        ctx.shared().may(ctx.caller, Permission::Push, Some(model.as_str()))?;
-    }
-    Ok(HttpResponse::json(StatusCode::CREATED, &upload.finish(options).await?))
+        ctx.state.body_read = true;
+        if let Some((name, left)) = attached.front() {
+            return Err(wrong(format!("the body ends {left} bytes before the end of {name}")));
+        }
+        // Whoever may call a pipeline runs its models. Before the push, which would tell whether they exist.
+        for model in upload.step_models().await? {
+            ctx.shared().may(ctx.caller, Permission::Push, Some(model.as_str()))?;
+        }
+        Ok(HttpResponse::json(StatusCode::CREATED, &upload.finish(options).await?))
+    })
 }
 
 /// The files with which the body begins, by name and length: `with=model.toml:123&with=labels.txt:45`.

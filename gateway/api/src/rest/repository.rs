@@ -1,5 +1,6 @@
 //! `/v2/repository`: which models there are, and loading and unloading them on every node that has them.
 
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
     auth::Permission,
@@ -57,13 +58,17 @@ pub struct IndexRequest {
 }
 
 /// `POST /v2/repository/index`.
-pub async fn repository_index(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    let (body, _room) = ctx.json().await?;
-    let request: IndexRequest = read(&body)?;
-    let models = ctx.gateway.models();
-    let is_seen = |row: &IndexRow<'_>| ctx.may(Permission::Models, Some(row.name)).is_ok();
-    let rows: Vec<_> = index(&models, request.ready.unwrap_or(false)).filter(is_seen).collect();
-    Ok(HttpResponse::json(StatusCode::OK, &rows))
+pub fn repository_index<'a>(
+    ctx: &'a mut RequestContext<'_>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let (body, _room) = ctx.json().await?;
+        let request: IndexRequest = read(&body)?;
+        let models = ctx.gateway.models();
+        let is_seen = |row: &IndexRow<'_>| ctx.may(Permission::Models, Some(row.name)).is_ok();
+        let rows: Vec<_> = index(&models, request.ready.unwrap_or(false)).filter(is_seen).collect();
+        Ok(HttpResponse::json(StatusCode::OK, &rows))
+    })
 }
 
 #[derive(Default, Deserialize)]
@@ -73,33 +78,41 @@ struct ChangeRequest<'a> {
 }
 
 /// `POST /v2/repository/models/{model}/load`, and the same with `/unload`.
-pub async fn repository_change(
-    ctx: &mut RequestContext<'_>,
+pub fn repository_change<'a>(
+    ctx: &'a mut RequestContext<'_>,
     change: Change,
-    model: &str,
-) -> Result<HttpResponse, Rejection> {
-    let (body, room) = ctx.json().await?;
-    let request: ChangeRequest<'_> = read(&body)?;
-    for (name, value) in request.parameters.unwrap_or_default().0 {
-        known(change, &name, value).map_err(Rejection::bad_request)?;
-    }
-    drop((body, room));
-    // What cannot be a name names nothing that exists.
-    let name: ModelName = model.parse().map_err(|_| unknown_model(model, None))?;
-    let _permit = ctx.enter()?;
-    let deadline = ctx.shared().change_deadline(ctx.arrived(), ctx.timeout);
-    let params = ChangeParams { model: name, version: None, nodes: Vec::new() };
-    let result = in_time(deadline, ctx.cluster().change(change, params, deadline)).await?;
-    match outcome(change, model, &result)? {
-        Outcome::Done => Ok(HttpResponse::json(StatusCode::OK, &Done { nodes: &result.nodes })),
-        Outcome::Failed { error, executed } => {
-            let request_id = ctx.state.id.to_str().unwrap_or_default();
-            let nodes = &result.nodes;
-            let body =
-                Failed { error: &error, code: "CHANGE_FAILED", request_id, executed, retryable: true, nodes };
-            Ok(HttpResponse::json(StatusCode::BAD_REQUEST, &body))
+    model: &'a str,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let (body, room) = ctx.json().await?;
+        let request: ChangeRequest<'_> = read(&body)?;
+        for (name, value) in request.parameters.unwrap_or_default().0 {
+            known(change, &name, value).map_err(Rejection::bad_request)?;
         }
-    }
+        drop((body, room));
+        // What cannot be a name names nothing that exists.
+        let name: ModelName = model.parse().map_err(|_| unknown_model(model, None))?;
+        let _permit = ctx.enter()?;
+        let deadline = ctx.shared().change_deadline(ctx.arrived(), ctx.timeout);
+        let params = ChangeParams { model: name, version: None, nodes: Vec::new() };
+        let result = in_time(deadline, ctx.cluster().change(change, params, deadline)).await?;
+        match outcome(change, model, &result)? {
+            Outcome::Done => Ok(HttpResponse::json(StatusCode::OK, &Done { nodes: &result.nodes })),
+            Outcome::Failed { error, executed } => {
+                let request_id = ctx.state.id.to_str().unwrap_or_default();
+                let nodes = &result.nodes;
+                let body = Failed {
+                    error: &error,
+                    code: "CHANGE_FAILED",
+                    request_id,
+                    executed,
+                    retryable: true,
+                    nodes,
+                };
+                Ok(HttpResponse::json(StatusCode::BAD_REQUEST, &body))
+            }
+        }
+    })
 }
 
 /// What became of it on each node. Where one failed the status is 400, and the error has this member too.

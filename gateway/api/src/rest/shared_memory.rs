@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
     auth::Permission,
@@ -14,28 +15,32 @@ use lineside_gateway_core::{
 use serde_json::json;
 
 /// Answers for one region, or for all where the path names none.
-pub async fn shared_memory(
-    ctx: &mut RequestContext<'_>,
+pub fn shared_memory<'a>(
+    ctx: &'a mut RequestContext<'_>,
     action: MemoryAction,
-) -> Result<HttpResponse, Rejection> {
-    ctx.may(Permission::Infer, None)?;
-    let region = region_of(ctx.head.uri.path()).map(Cow::into_owned);
-    let region = region.as_deref();
-    let access = ctx.shared_memory();
-    let regions = served(&access)?;
-    match (action, region) {
-        (MemoryAction::Status, region) => Ok(HttpResponse::json(StatusCode::OK, &regions.status(region)?)),
-        (MemoryAction::Register, Some(name)) => {
-            let (body, _room) = ctx.json().await?;
-            let registration: Registration =
-                serde_json::from_slice(&body).map_err(|error| invalid(format!("the body: {error}")))?;
-            regions.register(name, &registration)?;
-            Ok(HttpResponse::json(StatusCode::OK, &json!({})))
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        ctx.may(Permission::Infer, None)?;
+        let region = region_of(ctx.head.uri.path()).map(Cow::into_owned);
+        let region = region.as_deref();
+        let access = ctx.shared_memory();
+        let regions = served(&access)?;
+        match (action, region) {
+            (MemoryAction::Status, region) => {
+                Ok(HttpResponse::json(StatusCode::OK, &regions.status(region)?))
+            }
+            (MemoryAction::Register, Some(name)) => {
+                let (body, _room) = ctx.json().await?;
+                let registration: Registration =
+                    serde_json::from_slice(&body).map_err(|error| invalid(format!("the body: {error}")))?;
+                regions.register(name, &registration)?;
+                Ok(HttpResponse::json(StatusCode::OK, &json!({})))
+            }
+            (MemoryAction::Register, None) => Err(invalid("the path names no region").into()),
+            (MemoryAction::Unregister, region) => {
+                regions.unregister(region);
+                Ok(HttpResponse::json(StatusCode::OK, &json!({})))
+            }
         }
-        (MemoryAction::Register, None) => Err(invalid("the path names no region").into()),
-        (MemoryAction::Unregister, region) => {
-            regions.unregister(region);
-            Ok(HttpResponse::json(StatusCode::OK, &json!({})))
-        }
-    }
+    })
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_core::{
     auth::Permission, errors::Rejection, models, request_context::RequestContext, response::HttpResponse,
@@ -134,24 +135,26 @@ impl<'a> From<&'a ModelStatistics> for Row<'a> {
 }
 
 /// Answers with one model, or with all that the caller may see.
-pub async fn statistics(
-    ctx: &RequestContext<'_>,
-    target: Option<&Target<'_>>,
-) -> Result<HttpResponse, Rejection> {
-    let params = match target {
-        None => StatisticsParams::default(),
-        Some(target) => {
-            let models = ctx.cluster().models();
-            let model = models::find(&models, &target.model, target.version.as_deref())?;
-            let version = target.version.is_some().then_some(model.version);
-            StatisticsParams { model: Some(model.name.clone()), version }
-        }
-    };
-    let _permit = ctx.enter()?;
-    let deadline = ctx.deadline(None);
-    let result = in_time(deadline, ctx.cluster().statistics(params, deadline)).await?;
-    let is_seen =
-        |model: &&ModelStatistics| ctx.may(Permission::Statistics, Some(model.name.as_str())).is_ok();
-    let model_stats = result.models.iter().filter(is_seen).map(Row::from).collect();
-    Ok(HttpResponse::json(StatusCode::OK, &Statistics { model_stats }))
+pub fn statistics<'a>(
+    ctx: &'a RequestContext<'_>,
+    target: Option<&'a Target<'_>>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let params = match target {
+            None => StatisticsParams::default(),
+            Some(target) => {
+                let models = ctx.cluster().models();
+                let model = models::find(&models, &target.model, target.version.as_deref())?;
+                let version = target.version.is_some().then_some(model.version);
+                StatisticsParams { model: Some(model.name.clone()), version }
+            }
+        };
+        let _permit = ctx.enter()?;
+        let deadline = ctx.deadline(None);
+        let result = in_time(deadline, ctx.cluster().statistics(params, deadline)).await?;
+        let is_seen =
+            |model: &&ModelStatistics| ctx.may(Permission::Statistics, Some(model.name.as_str())).is_ok();
+        let model_stats = result.models.iter().filter(is_seen).map(Row::from).collect();
+        Ok(HttpResponse::json(StatusCode::OK, &Statistics { model_stats }))
+    })
 }

@@ -10,6 +10,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use lineside_client::{TextCall, TextStream};
 use lineside_wire::{
     CallContext, Dropped, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, LoadReport,
@@ -271,60 +272,66 @@ impl Generations {
     ///
     /// # Errors
     /// The gateway is full, or no node begins it.
-    pub async fn start(&self, request: GenerationRequest) -> Result<Generation, InferenceError> {
-        let shared = &self.gateway.shared;
-        let permit = permit(shared, &self.caller, self.has_permit)?;
-        let GenerationRequest { params, prompt, conversation, has_schema, rows, is_local_only, filter } =
-            request;
-        let (timeout, context) = (self.timeout, self.context.clone());
-        let config = shared.config();
-        let patience = timeout.unwrap_or(config.deadline).min(config.deadline_max);
-        drop(config);
-        let model = params.model.clone();
-        let pending = shared.metrics.pending(&model);
-        let known = conversation.as_ref().and_then(|conversation| shared.conversations.find(conversation));
-        let known_at = known.map(|node| (node, rows));
-        let begun = Instant::now();
+    pub fn start(&self, request: GenerationRequest) -> BoxFuture<'_, Result<Generation, InferenceError>> {
+        Box::pin(async move {
+            let shared = &self.gateway.shared;
+            let permit = permit(shared, &self.caller, self.has_permit)?;
+            let GenerationRequest { params, prompt, conversation, has_schema, rows, is_local_only, filter } =
+                request;
+            let (timeout, context) = (self.timeout, self.context.clone());
+            let config = shared.config();
+            let patience = timeout.unwrap_or(config.deadline).min(config.deadline_max);
+            drop(config);
+            let model = params.model.clone();
+            let pending = shared.metrics.pending(&model);
+            let known =
+                conversation.as_ref().and_then(|conversation| shared.conversations.find(conversation));
+            let known_at = known.map(|node| (node, rows));
+            let begun = Instant::now();
 
-        let call = TextCall {
-            params,
-            prompt,
-            patience,
-            waits_for_reading: timeout.is_none(),
-            context,
-            known_at,
-            has_schema,
-        };
-        let route = shared.routing.route(model.as_str());
-        let started = match &route {
-            None => start_on_cluster(&self.gateway, call)
-                .await
-                .map(|stream| (TokenStream::Node(Box::new(stream)), None, None)),
-            Some(route) => {
-                let egress = self.egress.forbid(is_local_only);
-                let text = RoutedText { gateway: &self.gateway, route, egress, is_job: self.is_job, rows };
-                Box::pin(text.start(call)).await.map(|(stream, source, edge)| (stream, Some(source), edge))
-            }
-        };
-        let (mut stream, source, edge) =
-            started.inspect_err(|error| error.count(shared, &model, route.is_some()))?;
-        // Only the model's own nodes keep its KV cache.
-        let conversation =
-            conversation.filter(|_| source.as_ref().is_none_or(|source| source.reason.is_none()));
-        let first = stream.next().await.transpose();
-        Ok(Generation {
-            stream,
-            dropped: first.iter().flatten().next().map(|item| item.dropped).unwrap_or_default(),
-            first,
-            filter,
-            source,
-            shared: Arc::clone(shared),
-            model,
-            begun,
-            conversation: conversation.map(|conversation| (conversation, String::new())),
-            _permit: permit,
-            _pending: pending,
-            _edge: edge,
+            let call = TextCall {
+                params,
+                prompt,
+                patience,
+                waits_for_reading: timeout.is_none(),
+                context,
+                known_at,
+                has_schema,
+            };
+            let route = shared.routing.route(model.as_str());
+            let started = match &route {
+                None => start_on_cluster(&self.gateway, call)
+                    .await
+                    .map(|stream| (TokenStream::Node(Box::new(stream)), None, None)),
+                Some(route) => {
+                    let egress = self.egress.forbid(is_local_only);
+                    let text =
+                        RoutedText { gateway: &self.gateway, route, egress, is_job: self.is_job, rows };
+                    Box::pin(text.start(call))
+                        .await
+                        .map(|(stream, source, edge)| (stream, Some(source), edge))
+                }
+            };
+            let (mut stream, source, edge) =
+                started.inspect_err(|error| error.count(shared, &model, route.is_some()))?;
+            // Only the model's own nodes keep its KV cache.
+            let conversation =
+                conversation.filter(|_| source.as_ref().is_none_or(|source| source.reason.is_none()));
+            let first = stream.next().await.transpose();
+            Ok(Generation {
+                stream,
+                dropped: first.iter().flatten().next().map(|item| item.dropped).unwrap_or_default(),
+                first,
+                filter,
+                source,
+                shared: Arc::clone(shared),
+                model,
+                begun,
+                conversation: conversation.map(|conversation| (conversation, String::new())),
+                _permit: permit,
+                _pending: pending,
+                _edge: edge,
+            })
         })
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use arc_swap::ArcSwapOption;
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use lineside_gateway_upstream::{UpstreamError, UpstreamFailure};
 use lineside_wire::{ModelInfo, ModelState, ModelVersion};
 use tokio::{
@@ -51,18 +51,20 @@ impl Description {
 }
 
 /// Probes unavailable upstreams and fetches descriptions, for as long as the gateway runs.
-pub async fn run(routing: &Routing) {
-    loop {
-        let table = routing.table.load_full();
-        let probes = table.upstreams.iter().map(|upstream| Arc::clone(upstream).maintain());
-        let targets = table.routes.values().flat_map(|route| &route.targets);
-        let descriptions =
-            targets.filter(|target| target.upstream.is_some()).map(|target| target.keep_described());
-        tokio::select! {
-            () = routing.reloaded.notified() => {}
-            _ = join(join_all(probes), join_all(descriptions)), if !table.upstreams.is_empty() => {}
+pub fn run(routing: &Routing) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        loop {
+            let table = routing.table.load_full();
+            let probes = table.upstreams.iter().map(|upstream| Arc::clone(upstream).maintain());
+            let targets = table.routes.values().flat_map(|route| &route.targets);
+            let descriptions =
+                targets.filter(|target| target.upstream.is_some()).map(|target| target.keep_described());
+            tokio::select! {
+                () = routing.reloaded.notified() => {}
+                _ = join(join_all(probes), join_all(descriptions)), if !table.upstreams.is_empty() => {}
+            }
         }
-    }
+    })
 }
 
 impl Target {

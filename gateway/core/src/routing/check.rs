@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use lineside_client::TextCall;
 use lineside_gateway_upstream::config::TargetConfig;
 use lineside_wire::{
@@ -31,14 +31,21 @@ pub struct TargetCheck {
 }
 
 /// Sends a test request with made-up input to each target of this upstream, or of all.
-pub async fn check(gateway: &Gateway, upstream: Option<&str>, deadline: Instant) -> Vec<TargetCheck> {
-    let table = gateway.shared.routing.table.load_full();
-    // One upstream's targets in turn, so that the check stays within its concurrency limit.
-    let names = table.upstreams.iter().map(|upstream| Some(upstream.config().name.as_str())).chain([None]);
-    let checks = names.filter(|name| upstream.is_none() || *name == upstream).map(|name| {
-        check_all(gateway, table.routes.values().map(|route| &**route).collect(), name, deadline)
-    });
-    join_all(checks.collect::<Vec<_>>()).await.into_iter().flatten().collect()
+pub fn check<'a>(
+    gateway: &'a Gateway,
+    upstream: Option<&'a str>,
+    deadline: Instant,
+) -> BoxFuture<'a, Vec<TargetCheck>> {
+    Box::pin(async move {
+        let table = gateway.shared.routing.table.load_full();
+        // One upstream's targets in turn, so that the check stays within its concurrency limit.
+        let names =
+            table.upstreams.iter().map(|upstream| Some(upstream.config().name.as_str())).chain([None]);
+        let checks = names.filter(|name| upstream.is_none() || *name == upstream).map(|name| {
+            check_all(gateway, table.routes.values().map(|route| &**route).collect(), name, deadline)
+        });
+        join_all(checks.collect::<Vec<_>>()).await.into_iter().flatten().collect()
+    })
 }
 
 async fn check_all(

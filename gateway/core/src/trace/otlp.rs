@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use lineside_disk::FileWorker;
 use lineside_http::{ClientOptions, HttpClient, Url};
@@ -40,31 +41,33 @@ const HEADERS_BYTES_MAX: u64 = 16 << 10;
 const PATH: &str = "/v1/traces";
 
 /// Sends the spans of all shards. Never ends.
-pub async fn run(Gateway { cluster, shared, .. }: &Gateway) {
-    let Some(mut spans) = shared.tracer.take() else { return std::future::pending().await };
-    let (client, files) = (HttpClient::default(), FileWorker::default());
-    let mut was_taken = true;
-    loop {
-        let mut batch = Vec::new();
-        if spans.recv_many(&mut batch, 1).await == 0 {
-            return;
-        }
-        sleep(EVERY).await;
-        spans_ready(&mut spans, &mut batch);
-        let config = Arc::clone(&shared.config());
-        let Some(collector) = &config.traces else { continue };
-        let count = batch.len() as u64;
-        let request = ExportRequest::of(batch, cluster.members().answered_by);
-        let sent = export(&client, &files, &config, collector, request.encode_to_vec().into()).await;
-        if let Err(reason) = &sent {
-            shared.metrics.spans_dropped.inc_by(count);
-            if was_taken {
-                tracing::warn!(%collector, reason, "the trace collector does not accept spans: they are \
-                    dropped");
+pub fn run(Gateway { cluster, shared, .. }: &Gateway) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let Some(mut spans) = shared.tracer.take() else { return std::future::pending().await };
+        let (client, files) = (HttpClient::default(), FileWorker::default());
+        let mut was_taken = true;
+        loop {
+            let mut batch = Vec::new();
+            if spans.recv_many(&mut batch, 1).await == 0 {
+                return;
             }
+            sleep(EVERY).await;
+            spans_ready(&mut spans, &mut batch);
+            let config = Arc::clone(&shared.config());
+            let Some(collector) = &config.traces else { continue };
+            let count = batch.len() as u64;
+            let request = ExportRequest::of(batch, cluster.members().answered_by);
+            let sent = export(&client, &files, &config, collector, request.encode_to_vec().into()).await;
+            if let Err(reason) = &sent {
+                shared.metrics.spans_dropped.inc_by(count);
+                if was_taken {
+                    tracing::warn!(%collector, reason, "the trace collector does not accept spans: they are \
+                        dropped");
+                }
+            }
+            was_taken = sent.is_ok();
         }
-        was_taken = sent.is_ok();
-    }
+    })
 }
 
 fn spans_ready(spans: &mut mpsc::Receiver<Span>, batch: &mut Vec<Span>) {

@@ -1,5 +1,6 @@
 //! `POST /v1/login`, and who a caller is.
 
+use futures_util::future::BoxFuture;
 use http::{StatusCode, header};
 use hyper::body::Body as _;
 use lineside_certs::ApiKeyId;
@@ -19,28 +20,30 @@ use crate::services::Shard;
 const BODY_BYTES_MAX: u64 = 256;
 
 /// `POST /v1/login`: exchanges a code for a session.
-pub async fn answer(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Body {
-        code: String,
-    }
+pub fn answer<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Body {
+            code: String,
+        }
 
-    // The parser's own message could repeat the code.
-    let malformed = || {
-        Rejection::bad_request(format!(
-            "the body must be JSON such as {{\"code\":\"lsc_...\"}}: uncompressed, with a Content-Length of \
-             at most {BODY_BYTES_MAX}"
-        ))
-    };
-    let is_short = ctx.body.size_hint().upper().is_some_and(|bytes| bytes <= BODY_BYTES_MAX);
-    if !is_short || ctx.head.headers.contains_key(header::CONTENT_ENCODING) {
-        return Err(malformed());
-    }
-    let (json, _room) = ctx.json().await?;
-    let Body { code } = serde_json::from_slice(&json).map_err(|_| malformed())?;
-    let session = ctx.shared().log_in(&code, ctx.caller.address)?;
-    Ok(HttpResponse::json(StatusCode::OK, &session))
+        // The parser's own message could repeat the code.
+        let malformed = || {
+            Rejection::bad_request(format!(
+                "the body must be JSON such as {{\"code\":\"lsc_...\"}}: uncompressed, with a Content-Length of \
+                 at most {BODY_BYTES_MAX}"
+            ))
+        };
+        let is_short = ctx.body.size_hint().upper().is_some_and(|bytes| bytes <= BODY_BYTES_MAX);
+        if !is_short || ctx.head.headers.contains_key(header::CONTENT_ENCODING) {
+            return Err(malformed());
+        }
+        let (json, _room) = ctx.json().await?;
+        let Body { code } = serde_json::from_slice(&json).map_err(|_| malformed())?;
+        let session = ctx.shared().log_in(&code, ctx.caller.address)?;
+        Ok(HttpResponse::json(StatusCode::OK, &session))
+    })
 }
 
 /// The result of `auth.whoami`.

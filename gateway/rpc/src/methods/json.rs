@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::StatusCode;
 use lineside_gateway_api::oip::{self, InferRequest};
 use lineside_gateway_core::{
@@ -49,30 +50,36 @@ pub(super) const ITEM: &str = "$/item";
 const ID_CHARS_MAX: usize = 64;
 
 /// `POST /rpc`.
-pub async fn answer(shard: &Shard, ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
-    let (bytes, room) = ctx.json().await?;
-    let _permit = ctx.enter()?;
-    let document = Document::read(&bytes);
-    let mut context = RpcContext::new(shard, ctx.caller, Wire::Http, ctx.arrived(), document.entries().len());
-    context.id = ctx.state.id.to_str().unwrap_or_default().to_owned();
-    (context.timeout, context.traceparent) = (ctx.timeout, headers::traceparent(&ctx.head.headers));
-    context.affinity = headers::affinity(&ctx.head.headers)?;
-    // The request has paid for its first call at the gateway, and has that one's place.
-    context.paid = AtomicBool::new(true);
-    let answered = document.answer(|call| context.call(call)).await;
-    // The request is no longer held, so the answer may take its room.
-    drop((bytes, room));
-    let mut answer = match answered {
-        Some(json) => {
-            let room = context.room(json.len())?;
-            HttpResponse::text(StatusCode::OK, "application/json", json).holding(room)
+pub fn answer<'a>(
+    shard: &'a Shard,
+    ctx: &'a mut RequestContext<'_>,
+) -> BoxFuture<'a, Result<HttpResponse, Rejection>> {
+    Box::pin(async move {
+        let (bytes, room) = ctx.json().await?;
+        let _permit = ctx.enter()?;
+        let document = Document::read(&bytes);
+        let mut context =
+            RpcContext::new(shard, ctx.caller, Wire::Http, ctx.arrived(), document.entries().len());
+        context.id = ctx.state.id.to_str().unwrap_or_default().to_owned();
+        (context.timeout, context.traceparent) = (ctx.timeout, headers::traceparent(&ctx.head.headers));
+        context.affinity = headers::affinity(&ctx.head.headers)?;
+        // The request has paid for its first call at the gateway, and has that one's place.
+        context.paid = AtomicBool::new(true);
+        let answered = document.answer(|call| context.call(call)).await;
+        // The request is no longer held, so the answer may take its room.
+        drop((bytes, room));
+        let mut answer = match answered {
+            Some(json) => {
+                let room = context.room(json.len())?;
+                HttpResponse::text(StatusCode::OK, "application/json", json).holding(room)
+            }
+            None => HttpResponse::text(StatusCode::NO_CONTENT, "application/json", Bytes::new()),
+        };
+        if let Some(flight) = context.worked() {
+            answer = answer.by(flight);
         }
-        None => HttpResponse::text(StatusCode::NO_CONTENT, "application/json", Bytes::new()),
-    };
-    if let Some(flight) = context.worked() {
-        answer = answer.by(flight);
-    }
-    Ok(answer)
+        Ok(answer)
+    })
 }
 
 /// What the calls of one request or message have together.

@@ -32,6 +32,6 @@ pub(super) async fn check(
         return Err(Fault::new(FaultCode::InvalidParams, text));
     }
     // Boxed, so that the futures of all other calls stay small.
-    let checks = Box::pin(routing::check(gateway, wanted, deadline)).await;
+    let checks = routing::check(gateway, wanted, deadline).await;
     Ok(CheckResult { checks: checks.into_iter().map(CheckRow::from).collect() })
 }
