@@ -15,6 +15,7 @@ mod activity;
 mod address;
 mod calls;
 mod copies;
+mod decoders;
 mod desired;
 mod fault;
 mod frame;
@@ -50,6 +51,8 @@ pub use calls::{
     PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec, method,
 };
 pub use copies::*;
+#[doc(hidden)]
+pub use decoders::instantiate_decoders;
 pub use desired::*;
 pub use fault::{Executed, FAULT_MESSAGE_BYTES_MAX, Fault, FaultCode};
 pub use frame::{FRAME_HEAD_BYTES, FrameHead, FrameKind, InvalidFrame, Limits};

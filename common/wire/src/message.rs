@@ -170,6 +170,7 @@ pub fn shared_part(document: &Bytes, part: &[u8]) -> Bytes {
 ///
 /// # Errors
 /// The bytes are not that type; the text names the field.
+#[inline(never)] // So that other crates link to the instances of `decoders.rs`.
 pub fn decode_part<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
     decode(bytes)
         .map_err(|reason| Fault::new(FaultCode::InvalidParams, format!("params: {}", shortened(&reason))))
