@@ -1,30 +1,45 @@
-# `just check` is what continuous integration runs.
+# Everything that must hold before a commit to main, and what continuous integration runs. Only tracked files count.
+check:
+    .ci/cached .ci/check
 
-# Everything that must hold before a commit to main.
-check: fmt deny alerts
-    cargo test --workspace --no-run --quiet
-    target/debug/lineside runtime install
-    # By itself: models yield to all else that computes, and some stories count what nodes get done.
-    cargo test --workspace
-    # Two lines of about the same length: each suite's time is in the output.
-    tests/side-by-side "brokers engine netns client records access upstreams wasm station released" "lint real package page compat"
+# The same, and then the fault matrices, long runs and packages.
+check-all:
+    .ci/cached .ci/check full
+
+# Single suites or tiers of tests/suites, with the builds of `just check`: e.g. `just suites brokers-full netns-faults`.
+suites +names:
+    .ci/cached tests/queue {{names}}
+
+# All lints, the fastest first.
+lint: fmt deny alerts
+    tests/python/run
+    tests/page/lint
+    cargo clippy --workspace --all-targets --all-features --locked --quiet -- -D warnings
 
 # Formatting.
 fmt:
     cargo fmt --all --check
 
-# Lints of Rust, in the profile that the tests build anyway, and of Python.
-lint:
-    cargo clippy --workspace --all-targets -- -D warnings
-    tests/python/run
-
 # Licences, bans and sources of every dependency.
 deny:
-    cargo deny --workspace check bans licenses sources
+    tests/deny bans licenses sources
 
 # Known vulnerabilities of every dependency. Needs the internet, so it is no part of `just check`.
 audit:
-    cargo deny --workspace check advisories
+    tests/deny advisories
+
+# Builds all tests, and meanwhile downloads what the suites need.
+[parallel]
+prepare: test-build downloads
+
+[private]
+test-build:
+    cargo test --workspace --no-run --quiet
+
+[private]
+downloads:
+    for suite in compat brokers engine package wasm station client records access; do tests/python/venv $suite >/dev/null || exit; done
+    "$(tests/python/venv real)/bin/python" -B models/fetch.py >/dev/null
 
 # The alert rules, against series that they must and must not fire on. Needs promtool (Debian: prometheus).
 alerts:
@@ -36,20 +51,20 @@ test:
 
 # The fairness of the job runner behind a full-size queue.
 long-queue jobs="50000":
-    LINESIDE_QUEUED_JOBS={{jobs}} cargo test -p lineside-jobs --test runner long_queue
+    LINESIDE_QUEUED_JOBS={{jobs}} tests/rust long_queue
 
 # Whole clusters in virtual time, a seed each: as many as you like, e.g. `just simulate 0..100000`.
 simulate seeds="0..20000":
-    LINESIDE_SIM_SEEDS={{seeds}} cargo test -p lineside-tests --test simulation whatever -- --nocapture
-    LINESIDE_SIM_SEEDS={{seeds}} cargo test -p lineside-distribution --lib whatever
+    LINESIDE_SIM_SEEDS={{seeds}} tests/rust simulation::whatever --nocapture
+    LINESIDE_SIM_SEEDS={{seeds}} tests/rust for_a_day_at_most
 
 # One of them, told in full.
 simulate-one seed:
-    LINESIDE_SIM_SEED={{seed}} cargo test -p lineside-tests --test simulation one_seed -- --nocapture
+    LINESIDE_SIM_SEED={{seed}} tests/rust simulation::one_seed --nocapture
 
 # Texts under mixed load for a while: the memory of their member stays flat. The model is smollm2, or the tiny and fast talk.
 long minutes="10" model="smollm2": (models "smollm2")
-    LINESIDE_LONG_MINUTES={{minutes}} LINESIDE_LONG_MODEL={{model}} cargo test --workspace --test stories texts_of_all_lengths -- --nocapture
+    LINESIDE_LONG_MINUTES={{minutes}} LINESIDE_LONG_MODEL={{model}} tests/rust texts_of_all_lengths --nocapture
 
 # Machines of their own: network namespaces on one bridge. Needs root, iproute2 and nftables. Arguments name a story.
 netns *args="":
@@ -91,10 +106,10 @@ exports *args="":
     cargo test --workspace --no-run --quiet
     tests/exports/run {{args}}
 
-# The page in Chromium against a cluster of three, and its code. Screenshots are in target/page. Arguments go to `node --test`.
+# The page in Chromium against a cluster of three. Screenshots are in target/page. Arguments go to `node --test`.
 page *args="":
     cargo test --workspace --no-run --quiet
-    tests/page/run {{args}}
+    PAGE_FULL=1 tests/page/run {{args}}
 
 # WebAssembly modules, compiled from C: the guide's example, and some that misbehave. Arguments go to pytest.
 wasm *args="":
@@ -131,6 +146,7 @@ client *args="":
 released *args="":
     cargo test --workspace --no-run --quiet
     tests/released/run {{args}}
+    tests/released/fixtures
 
 # Packages in target/package: archive, .deb, wheel, container image, Compose file, Helm chart and the Python client's wheel.
 # Arguments are of deploy/package/build, such as `--machine aarch64`.
@@ -142,10 +158,9 @@ package-test *args="":
     cargo test --workspace --no-run --quiet
     tests/package/run --all {{args}}
 
-# What continuous integration leaves out, for a release: the small build, README's first command, the packages, WebAssembly in optimised code, and the instructions per request. Needs valgrind.
+# What needs further builds, for a release: the optimised demo, packages and WebAssembly, ARM, and the instructions per request. Needs valgrind.
 release:
     valgrind --version
-    cargo clippy --no-default-features -- -D warnings
     cargo run --release -- demo --exit
     BINARY=target/release/lineside tests/package/run --all
     BINARY=target/release/lineside tests/wasm/run
@@ -167,12 +182,12 @@ sample-models:
 
 # Measurements against peers, as ratios: table (all targets in one go; --main for the main ones), latency, pipeline, rpc, gateway, forms, engine, generate, station, jobs, copies, failover, upstreams, json or start; see docs/reference/benchmarks.md.
 bench what="table" *args="":
-    cargo build --profile dist -p lineside -p lineside-bench
+    cargo build --profile dist -p lineside -p lineside-bench --features lineside-bench/tonic-peer
     {{ if what == "generate" { "tests/bench/peers/generate" } else if what == "latency" { "tests/bench/peers/latency" } else if what == "pipeline" { "tests/bench/peers/pipeline" } else if what == "upstreams" { "PYTHONPATH=tests/python python3 -B tests/bench/peers/upstreams.py target/dist/lineside" } else { "target/dist/lineside-bench " + what } }} {{args}}
 
 # Where the instructions of a small request go: callgrind's profiles of `up`, a gateway and a node, from a build with symbols.
 profile dir="target/profile":
-    cargo build --profile dist -p lineside -p lineside-bench --config profile.dist.package.lineside.strip=false
+    cargo build --profile dist -p lineside -p lineside-bench --features lineside-bench/tonic-peer --config profile.dist.package.lineside.strip=false
     target/dist/lineside-bench gateway --instructions --keep {{quote(dir)}}
 
 # A cluster on this machine under load, while members and links fail as a seed says; arguments are of `lineside torture`.

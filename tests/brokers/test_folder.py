@@ -228,6 +228,7 @@ def test_a_result_follows_the_bytes_of_its_file(tmp_path):
         press.wait_until(lambda: (judged(pictures / "done/other.bmp") or {}).get("model_version") == "2")
 
 
+@pytest.mark.full
 def test_what_gets_no_result_is_reported_and_subfolders_can_be_included(tmp_path):
     flat, deep, moved = tmp_path / "flat", tmp_path / "deep", tmp_path / "moved"
     brokers = [folder(flat), folder(deep, recursive=True), folder(moved, "color", finished="move")]
@@ -258,6 +259,7 @@ def test_what_gets_no_result_is_reported_and_subfolders_can_be_included(tmp_path
         assert press.wait_until(lambda: judged(moved / "done/held.bmp"))["labels"][0]["label"] == "blue"
 
 
+@pytest.mark.full
 def test_a_new_file_overtakes_a_backlog_and_a_full_member_leaves_it_to_another(tmp_path):
     sums = tmp_path / "sums"
     broker = folder(sums, settle="1s")

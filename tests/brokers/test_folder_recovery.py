@@ -2,6 +2,7 @@
 
 import os
 
+import pytest
 from member import BrokerMember, add, picture
 from test_folder import RESULT, folder, judged, result_of
 
@@ -30,6 +31,7 @@ def test_a_file_that_is_moved_back_gets_the_verdict_of_the_changed_settings(tmp_
         press.wait_until(lambda: (judged(camera / "done/part.bmp") or {}).get("verdict") == "OK")
 
 
+@pytest.mark.full
 def test_a_writer_may_pause_twice_and_across_a_restart(tmp_path):
     camera = tmp_path / "camera"
     with (
@@ -56,6 +58,7 @@ def test_a_writer_may_pause_twice_and_across_a_restart(tmp_path):
         assert not list((camera / "failed").iterdir())
 
 
+@pytest.mark.full
 def test_an_unwritable_result_is_reported_by_name_until_it_is_written(tmp_path):
     sums = tmp_path / "sums"
     with BrokerMember(tmp_path, [folder(sums, settle="1s")]) as press:

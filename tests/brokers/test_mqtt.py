@@ -163,6 +163,7 @@ def test_errors_carry_the_id_of_their_request(mosquitto, press):
     sender.close()
 
 
+@pytest.mark.full
 def test_a_burst_above_mosquittos_default_queue_is_not_dropped(default_mosquitto, tmp_path):
     # Its jobs wait for a model, which spares the time to run them.
     with BrokerMember(tmp_path, [source(default_mosquitto, model="absent")]) as press:
@@ -179,6 +180,7 @@ def test_a_burst_above_mosquittos_default_queue_is_not_dropped(default_mosquitto
         sender.close()
 
 
+@pytest.mark.full
 def test_a_full_store_says_what_is_dropped(default_mosquitto, tmp_path):
     with BrokerMember(tmp_path, [source(default_mosquitto)], settings={"LINESIDE__JOBS__COUNT_MAX": "1"}) as press:
         press.wait_for_brokers()
@@ -194,6 +196,7 @@ def test_a_full_store_says_what_is_dropped(default_mosquitto, tmp_path):
         sender.close()
 
 
+@pytest.mark.full
 def test_a_retained_request_runs_when_it_is_published_and_not_at_each_start(default_mosquitto, tmp_path):
     with BrokerMember(tmp_path, [source(default_mosquitto, kind) for kind in KINDS]) as press:
         press.wait_for_brokers()
@@ -258,6 +261,7 @@ def test_a_repeated_request_is_one_job_until_the_settings_change(default_mosquit
         sender.close()
 
 
+@pytest.mark.full
 def test_a_response_above_the_size_limit_is_replaced(tmp_path):
     """Neither limit is announced: `max_packet_size` is to MQTT 5 clients only, and `message_size_limit` to none."""
     with (

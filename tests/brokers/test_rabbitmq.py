@@ -136,6 +136,7 @@ def test_a_client_certificate_is_presented_and_may_name_the_user(rabbitmq, tmp_p
         press.wait_until(lambda: [broker["connected"] for broker in press.brokers()] == [True, True, False])
 
 
+@pytest.mark.full
 def test_a_member_with_a_full_store_holds_no_message(rabbitmq, channel, tmp_path):
     """Those that it held would time out again and again, until the delivery limit deletes them."""
     fill(channel, "full", [add(number, 1) for number in range(45)])
@@ -148,6 +149,7 @@ def test_a_member_with_a_full_store_holds_no_message(rabbitmq, channel, tmp_path
         press.wait_until(lambda: waiting(channel, "full") == (0, 1) and press.broker("mes")["error"] is None)
 
 
+@pytest.mark.full
 def test_a_memory_alarm_is_shown_and_stops_only_the_responses(rabbitmq, channel, tmp_path):
     fill(channel, "alarm", ["{", *(add(number, 1) for number in range(99))])
     rabbitmq.control("set_vm_memory_high_watermark", "0")
@@ -161,6 +163,7 @@ def test_a_memory_alarm_is_shown_and_stops_only_the_responses(rabbitmq, channel,
             press.wait_until(lambda: press.broker("mes")["error"] is None)
 
 
+@pytest.mark.full
 def test_a_response_above_the_size_limit_is_replaced(rabbitmq, channel, tmp_path):
     fill(channel, "large", [add_many(rabbitmq.MESSAGE_BYTES_MAX // 4, id="part-7")])
     with BrokerMember(tmp_path, [source(rabbitmq, queue="large")]) as press:

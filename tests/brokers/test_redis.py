@@ -82,6 +82,7 @@ def test_a_thousand_requests_outlive_their_broker(server, press):
     press.wait_until(lambda: client(server).xlen(STREAM) <= 1)
 
 
+@pytest.mark.full
 def test_what_a_dead_member_had_taken_is_done_by_another(server, press):
     with client(server) as plant:
         # In one step: otherwise the member that lives would be quicker.
@@ -125,6 +126,7 @@ def source(server, **more):
     return {"name": "mes", "kind": "redis", "model": "add", **login, **more}
 
 
+@pytest.mark.full
 def test_a_response_above_the_size_limit_is_replaced(tmp_path):
     server = Redis(tmp_path / "redis")
     server.settings = ("proto-max-bulk-len 1mb",)

@@ -3,11 +3,13 @@
 import threading
 import time
 
+import pytest
 from cluster import ADD, JobCluster, add, later
 from harness import certificate
 from servers import OLD_NATS, NatsCluster
 
 
+@pytest.mark.full
 def test_a_burnt_machine_loses_no_job(cluster):
     """1,000 jobs, 20 of them with bodies of 2 MB. Their machine dies before it has run half of them, and its disk with it."""
     assert cluster.copies() == {3}
@@ -45,6 +47,7 @@ def test_a_server_that_leads_is_killed_while_jobs_come(cluster, servers):
     cluster.wait_until(lambda: all(engine["error"] is None for engine in cluster.engines().values()))
 
 
+@pytest.mark.full
 def test_without_a_majority_jobs_are_refused_in_time_and_taken_again_afterwards(cluster, servers):
     assert cluster.copies() == {3}
     servers["a"].kill(), servers["b"].kill()
@@ -64,6 +67,7 @@ def test_without_a_majority_jobs_are_refused_in_time_and_taken_again_afterwards(
     assert cluster.ended("weld", [job["id"]])[job["id"]]["durability"] == "cluster"
 
 
+@pytest.mark.full
 def test_a_member_that_was_off_runs_nothing_twice(cluster):
     assert cluster.copies() == {3}
     jobs = [job["id"] for job in cluster.submit("paint", [add(float(number)) for number in range(50)], **later(15))]

@@ -22,6 +22,7 @@ def states(told):
     return {server["name"]: server["status"] for server in told["servers"]}
 
 
+@pytest.mark.full
 def test_three_members_keep_copies_and_a_burnt_one_is_filled_again(cluster):
     [older] = cluster.submit("paint", [add(1.0)], **later(3600))
     assert older["durability"] == "machine" and engine(cluster)["servers"] == []
@@ -55,6 +56,7 @@ def test_three_members_keep_copies_and_a_burnt_one_is_filled_again(cluster):
     cluster.wait_until(lambda: [job["durability"] for job in cluster.submit("press", [add(1.0)])] == ["machine"])
 
 
+@pytest.mark.full
 def test_two_lost_machines_are_not_replaced_at_once_but_copies_can_begin_anew(cluster):
     engine(cluster, "add", *NAMES)
     [job] = cluster.submit("press", [add(1.0)], **later(3600))

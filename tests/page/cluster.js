@@ -6,6 +6,8 @@ import { join, resolve } from "node:path";
 
 export const ROOT = resolve(import.meta.dirname, "../..");
 export const OUT = join(ROOT, "target/page");
+/** Whether the checks of every view run in all languages and colour schemes, as in `just check-all`. */
+export const IS_FULL = "PAGE_FULL" in process.env;
 const BINARY = process.env.LINESIDE ?? join(ROOT, "target/debug/lineside");
 
 const SERVED = [

@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 
 import { assertAccessible, assertFits, browser, faults, go, open, shot } from "./browser.js";
-import { Cluster, OUT, ROOT, until } from "./cluster.js";
+import { Cluster, IS_FULL, OUT, ROOT, until } from "./cluster.js";
 
 const VIEWS = ["overview", "parts", "machines", "models", "models/add", "models/marks", "models/table-classes", "requests", "jobs", "upstreams"];
 
@@ -25,6 +25,10 @@ test("who has read nothing gets from the printed address to a first answer", asy
   await page.getByRole("link", { name: "add", exact: true }).click();
   await page.getByRole("button", { name: "Run", exact: true }).click();
   await page.locator(".outputs .values", { hasText: "2" }).waitFor();
+});
+
+test("the footer says that the debug binary is unoptimised", { skip: "LINESIDE" in process.env }, async () => {
+  await page.getByRole("contentinfo").getByText("Unoptimised build").waitFor();
 });
 
 test("the page makes the line with which a second machine joins, and sees it come", async () => {
@@ -373,7 +377,7 @@ test("a gateway that says nothing any more is told, with the time", async () => 
   await other.context().close();
 });
 
-for (const [colorScheme, locale] of [["light", "en"], ["dark", "de"], ["light", "zh-CN"]]) {
+for (const [colorScheme, locale] of [["light", "en"], ["dark", "de"], ["light", "zh-CN"]].slice(0, IS_FULL ? undefined : 1)) {
   test(`axe finds nothing in ${colorScheme}, ${locale}`, async () => {
     const other = await open(`${cluster.http("press")}/`, { colorScheme, locale, bypassCSP: true });
     for (const view of VIEWS) {

@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 
 import { assertAccessible, assertFits, expected, faults, go, logOut, open, shot } from "./browser.js";
-import { Cluster, OUT, ROOT, until } from "./cluster.js";
+import { Cluster, IS_FULL, OUT, ROOT, until } from "./cluster.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
@@ -159,7 +159,7 @@ test("the overview has the NOK share and the last NOK images, and the model a ch
 
 test("the views of who is logged in pass axe, and fit a phone", async () => {
   const key = await page.evaluate(() => window.sessionStorage.getItem("lineside.key"));
-  for (const [colorScheme, locale, width] of [["light", "en", 1280], ["dark", "de", 320]]) {
+  for (const [colorScheme, locale, width] of [["dark", "de", 320], ["light", "en", 1280]].slice(0, IS_FULL ? undefined : 1)) {
     const tab = await open(`${cluster.http("press")}/#login=${key}`, { colorScheme, locale, bypassCSP: true, viewport: { width, height: 800 } });
     const check = async (view, ready) => {
       await tab.locator(ready).first().waitFor();

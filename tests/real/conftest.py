@@ -1,18 +1,20 @@
-"""One node that serves every real model, and Python's ONNX Runtime beside it."""
+"""One node that serves the real models, and Python's ONNX Runtime beside it."""
 
 import numpy
 import onnxruntime
 import pytest
 import references
-from harness import ROOT
+from harness import ROOT, copy_models
 from wire import Node
 
 
 @pytest.fixture(scope="session")
 def node(tmp_path_factory):
-    models = ROOT / "models/real"
-    with Node(tmp_path_factory.mktemp("node"), models=models) as node:
-        node.wait_for_models(path.name for path in models.iterdir() if path.is_dir())
+    # Language models take long to load, and their tests start nodes of their own.
+    names = [path.name for path in (ROOT / "models/real").iterdir() if path.is_dir() and not path.name.startswith("smollm2")]
+    home = tmp_path_factory.mktemp("node")
+    with Node(home, models=copy_models(home / "models", names)) as node:
+        node.wait_for_models(names)
         yield node
 
 

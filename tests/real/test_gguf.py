@@ -5,8 +5,9 @@ import random as chance
 import gguf_files
 import pytest
 from gguf_files import FORMS, Shape
-from harness import ROOT, Member
+from harness import ROOT, Member, copy_models
 from llama import Llama
+from wire import Node
 
 # Windows and original contexts are much shorter than the long prompt. The other numbers are those of published files.
 GEMMA = {"family": "gemma3", "pre": "llama", "attention__sliding_window": 24, "rope__freq_base": 1e6}
@@ -147,9 +148,12 @@ def test_a_conversation_begins_as_in_llama_cpp(line, kind):
     assert length == theirs["usage"]["prompt_tokens"]
 
 
-def test_a_published_file_answers_as_in_llama_cpp(node):
+@pytest.mark.full
+def test_a_published_file_answers_as_in_llama_cpp(tmp_path):
     llama = Llama(next((ROOT / "models/real" / SMOL).glob("*.gguf")))
-    found = sorted(differences(node, SMOL, llama, 2000))
+    with Node(tmp_path, models=copy_models(tmp_path / "models", [SMOL])) as node:
+        node.wait_for_models([SMOL])
+        found = sorted(differences(node, SMOL, llama, 2000))
     assert len(found) > len(texts()) / 2
     # Both round what they multiply to eight bits, each in its own way: 0.15 in the middle and 0.59 at most were measured.
     assert found[len(found) // 2] <= 0.3 and found[-1] <= 1.0, found
