@@ -1,7 +1,5 @@
 //! The first certificate: by a token, and on a USB stick.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf, time::SystemTime};
 
 use lineside_certs::{

@@ -3,8 +3,6 @@
 //! Keys and signatures differ each time they are made, so seeds with certificates are not compared with what would be made
 //! now: they have to be what their names say.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::{
     collections::BTreeMap,
     str,
@@ -29,8 +27,6 @@ use serde::Serialize;
 #[expect(unreachable_pub, reason = "the fuzzer has it as a library")]
 #[path = "../../tests/fuzz/src/certs.rs"]
 mod certs;
-#[path = "../../tests/fuzz/src/parts.rs"]
-mod parts;
 #[path = "../../tests/fuzz/src/stable.rs"]
 mod stable;
 

@@ -1,7 +1,5 @@
 //! What `docs/PROTOCOL.md` says of tokens, proofs and stamps, computed; the wire's own tests compare its frames.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::collections::BTreeMap;
 
 use aws_lc_rs::{digest, hmac};

@@ -1,7 +1,5 @@
 //! A certificate that is renewed, through changes of trust and rotations of the authority.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::{
     fs,
     path::{Path, PathBuf},

@@ -1,7 +1,5 @@
 //! Trust lists of a real authority, and what TLS makes of them.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::{
     sync::Arc,
     time::{Duration, SystemTime},

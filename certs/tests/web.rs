@@ -1,7 +1,5 @@
 //! Certificates for HTTPS: what clients may believe of them, and what nobody must.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::{
     fs,
     os::unix::fs::PermissionsExt as _,

@@ -3,19 +3,15 @@
 use std::{
     io::{BufRead as _, BufReader},
     process::{Child, Command, Output, Stdio},
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
 use lineside_lab::{Http, LOOK_EVERY};
+use lineside_tests::Slot;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-/// Each starts a cluster of its own: together they would measure each other.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-
 fn lineside(arguments: &[&str]) -> Output {
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let mut command = Command::new(env!("CARGO_BIN_EXE_lineside"));
     command.args(arguments).output().expect("the binary runs")
 }
@@ -54,7 +50,7 @@ async fn record_of(link: &str, part: u64) -> Value {
 
 #[test]
 fn the_demo_runs_its_station_and_pipeline_overflows_and_keeps_parts_coming() {
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let _slot = Slot::shared();
     let mut command = Command::new(env!("CARGO_BIN_EXE_lineside"));
     command.args(["demo", "--seconds", "3", "--json"]).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut demo = Demo(command.spawn().unwrap());
@@ -86,10 +82,13 @@ fn the_demo_runs_its_station_and_pipeline_overflows_and_keeps_parts_coming() {
 
 #[test]
 fn a_tortured_cluster_loses_nothing_and_does_nothing_twice() {
+    // No request may miss its deadline.
+    let _slot = Slot::exclusive();
     let output = lineside(&["torture", "--seconds", "20", "--seed", "7", "--rate", "40", "--json"]);
     let stderr = String::from_utf8_lossy(&output.stderr);
     let report = report(&output);
     assert!(stderr.lines().next().is_some_and(|line| line.contains("seed 7")), "{stderr}");
+    assert_eq!(stderr.contains("unoptimised"), cfg!(debug_assertions), "{stderr}");
     assert!(output.status.success(), "{report:#}\n{stderr}");
     assert_eq!(report["clean"], true);
     let ledger = &report["ledger"];
@@ -109,6 +108,7 @@ fn a_tortured_cluster_loses_nothing_and_does_nothing_twice() {
 
 #[test]
 fn a_ladder_is_climbed_without_an_error_though_a_node_is_killed_on_each_step() {
+    let _slot = Slot::shared();
     for via in ["http", "quic"] {
         let arguments = ["bench", "ladder", "--steps", "20,40", "--seconds", "3", "--via", via, "--json"];
         let output = lineside(&arguments);

@@ -1,17 +1,16 @@
 //! Whole members with their threads and their files, joined in memory.
 
-mod floor;
-
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use floor::{CLUSTER, Floor, PATIENCE, Start, address, content, node, state};
 use lineside_discovery::{
     BoxFuture, Carrier, Discovery, DiscoveryConfig, DiscoveryError, GreetError, MdnsState, Member, Pace,
     Standing,
 };
 use lineside_wire::{LoadReport, MemberState, NodeId};
 use tokio::time::{Instant, timeout};
+
+use crate::floor::{CLUSTER, Floor, PATIENCE, Start, address, content, node, state};
 
 const BY_FIRST: Start<'_> = Start { cluster: None, seeds: &[1], mdns: false, copy_of: None };
 

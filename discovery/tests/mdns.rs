@@ -1,13 +1,12 @@
 //! Members that find each other by real mDNS, on the loopback interface.
 
-mod floor;
-
 use std::time::Duration;
 
-use floor::{Floor, Start, node};
 use lineside_discovery::{MdnsState, Standing};
 use lineside_wire::ClusterId;
 use tokio::time::Instant;
+
+use crate::floor::{Floor, Start, node};
 
 const BY_MDNS: Start<'_> = Start { cluster: None, seeds: &[], mdns: true, copy_of: None };
 

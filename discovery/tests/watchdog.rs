@@ -1,9 +1,5 @@
 //! A gossip thread that is stuck is seen, and one that is well is left alone.
 
-#![allow(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
-mod floor;
-
 use std::{
     net::SocketAddr,
     sync::{
@@ -14,10 +10,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use floor::{Floor, PATIENCE, Start, address, state};
 use lineside_discovery::{BoxFuture, Carrier, Discovery, GreetError};
 use lineside_wire::{MemberState, NodeId};
 use tokio::time::{Instant, timeout};
+
+use crate::floor::{Floor, PATIENCE, Start, address, state};
 
 /// A carrier that keeps the gossip thread, as a lock that is never given back would.
 #[derive(Default)]

@@ -1,7 +1,5 @@
 //! Jobs are run while there is room, by something that takes a moment.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::{
     sync::{
         Arc, Mutex,

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
     process::Stdio,
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::SystemTime,
 };
 
 use lineside_certs::{AUTHORITY_DIRECTORY, Authority, IDENTITY_DIRECTORY, Identity, Subject};
@@ -24,15 +24,12 @@ use tokio::time::timeout;
 use crate::{
     Ended, Http, Load, Member, Outsider, PATIENCE, Plan, Tally, eventually, lineside,
     member::{Surroundings, command, in_shell},
-    turn::{self, Turn},
+    slot::Slot,
 };
-
-/// Longest run of a command that is to end by itself.
-const COMMAND_WITHIN: Duration = Duration::from_secs(40);
 
 /// A cluster and all that it needs, in a directory of its own. Members are killed when it is dropped.
 pub struct Floor {
-    // The order of the fields is the order of their end: members before their directory, the turn last.
+    // The order of the fields is the order of their end: members before their directory, the slot last.
     members: BTreeMap<String, Member>,
     names: BTreeMap<NodeId, String>,
     relays: BTreeMap<String, Relay>,
@@ -41,24 +38,24 @@ pub struct Floor {
     models: PathBuf,
     home: TempDir,
     issued: u32,
-    _turn: Turn,
+    _slot: Slot,
 }
 
 impl Floor {
     /// A cluster without members, whose nodes will have these models: of `models/repository` or `models/test`.
     pub async fn empty(models: &[&str]) -> Self {
-        Self::make(models, turn::take().await)
+        Self::make(models, Slot::shared())
     }
 
     /// The same, while no other cluster runs: for stories whose numbers depend on the cores.
     pub async fn alone(models: &[&str]) -> Self {
-        Self::make(models, turn::take_all().await)
+        Self::make(models, Slot::exclusive())
     }
 
-    /// Another empty cluster in this one's turn. Waiting for a second turn could deadlock with other stories.
+    /// Another empty cluster in this one's slot. Waiting for a second slot could deadlock with other stories.
     #[must_use]
     pub fn second_site(&self, models: &[&str]) -> Self {
-        Self::make(models, turn::none())
+        Self::make(models, Slot::none())
     }
 
     /// A formed cluster of these nodes, which serve `add`, and a gateway called `gateway`.
@@ -69,7 +66,7 @@ impl Floor {
         floor
     }
 
-    fn make(models: &[&str], turn: Turn) -> Self {
+    fn make(models: &[&str], slot: Slot) -> Self {
         let home = tempfile::Builder::new().prefix("lineside-story-").tempdir().expect("a directory");
         let authority = Authority::create(&home.path().join(AUTHORITY_DIRECTORY), "floor", SystemTime::now());
         let authority = authority.expect("a fresh directory takes an authority");
@@ -86,7 +83,7 @@ impl Floor {
             models: repository,
             home,
             issued: 0,
-            _turn: turn,
+            _slot: slot,
         }
     }
 
@@ -388,7 +385,7 @@ fn copy(from: &Path, to: &Path) {
 async fn run(command: std::process::Command) -> Ended {
     let mut command = tokio::process::Command::from(command);
     let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
-    let output = timeout(COMMAND_WITHIN, output).await.expect("the command ends by itself");
+    let output = timeout(PATIENCE, output).await.expect("the command ends by itself");
     let output = output.expect("the binary can be run");
     Ended {
         code: output.status.code(),

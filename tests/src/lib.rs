@@ -29,7 +29,7 @@ mod ports;
 mod record;
 mod released;
 mod service;
-mod turn;
+mod slot;
 mod wait;
 
 pub use add::{Added, Addends, PATIENTLY, add_by_http, add_by_quic};
@@ -43,6 +43,8 @@ pub use member::{Ended, Member};
 pub use outsider::Outsider;
 pub use packet::{Life, Packet, Standing};
 pub use plan::Plan;
+pub use ports::reserved_address;
 pub use record::Record;
 pub use released::{Release, released};
+pub use slot::Slot;
 pub use wait::{PATIENCE, eventually};

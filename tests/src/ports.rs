@@ -2,9 +2,11 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
-    os::{linux::net::SocketAddrExt as _, unix::net},
+    os::unix::net,
     sync::Mutex,
 };
+
+use crate::slot::try_lock;
 
 /// Below the ports that the kernel assigns to clients, and below those of the Python suites.
 const PORTS: std::ops::Range<u16> = 12_000..20_000;
@@ -18,7 +20,8 @@ static RESERVED: Mutex<(Vec<net::UnixListener>, std::ops::Range<u16>)> = Mutex::
 /// A loopback address that is free for TCP and UDP, and that no other test gets while this process runs.
 ///
 /// A port that the kernel assigned could go to any other socket between a member's end and its restart.
-pub(crate) fn reserved_address() -> SocketAddr {
+#[must_use]
+pub fn reserved_address() -> SocketAddr {
     let (locks, left) = &mut *RESERVED.lock().expect("no test panics while it reserves a port");
     let is_free =
         |address: &SocketAddr| TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok();
@@ -26,11 +29,7 @@ pub(crate) fn reserved_address() -> SocketAddr {
         if let Some(address) = left.map(|port| (Ipv4Addr::LOCALHOST, port).into()).find(is_free) {
             return address;
         }
-        // An abstract socket is a lock that leaves no file behind.
-        let lock = |first: u16| {
-            let name = net::SocketAddr::from_abstract_name(format!("lineside-test-ports-{first}")).ok()?;
-            Some((net::UnixListener::bind_addr(&name).ok()?, first))
-        };
+        let lock = |first: u16| Some((try_lock(&format!("ports-{first}"))?, first));
         let (lock, first) = PORTS.step_by(BLOCK.into()).find_map(lock).expect("a block of ports is free");
         locks.push(lock);
         *left = first..first + BLOCK;

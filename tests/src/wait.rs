@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long a story waits for what takes a second on an idle machine: builds and other stories share the cores.
-pub const PATIENCE: Duration = Duration::from_secs(40);
+pub const PATIENCE: Duration = Duration::from_secs(90);
 
 /// How often it looks.
 const LOOK_EVERY: Duration = Duration::from_millis(50);

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt as _};
 use lineside_certs::{Authority, AuthorityError, Revoke, Subject, TOKEN_LIFETIME, TokenOrder, TokenState};
 use lineside_wire::{NodeId, Role};
 
-use crate::test_ca::{EXPORTER, FROM, TestCa, ask, key, request};
+use super::test_ca::{EXPORTER, FROM, TestCa, ask, key, request};
 
 #[test]
 fn keys_and_the_registry_are_private() {

@@ -11,7 +11,7 @@ use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P384_SHA384, PKCS_ED25519, PK
 use serde_bytes::{ByteArray, ByteBuf};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use crate::test_ca::{EXPORTER, FROM, TestCa, ask, certificates, greedy_request, holder, key, request};
+use super::test_ca::{EXPORTER, FROM, TestCa, ask, certificates, greedy_request, holder, key, request};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

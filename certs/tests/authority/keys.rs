@@ -6,7 +6,7 @@ use lineside_certs::{
     API_KEY_LIFETIME, ApiKeyOrder, ApiKeyState, Authority, AuthorityError, Trust, WholeApiKey,
 };
 
-use crate::test_ca::TestCa;
+use super::test_ca::TestCa;
 
 fn order(name: &str) -> ApiKeyOrder {
     ApiKeyOrder {

@@ -13,7 +13,7 @@ use webpki::{
     UnknownStatusPolicy, anchor_from_trusted_cert,
 };
 
-use crate::test_ca::{TestCa, ask, certificates, chain, holder, key, request};
+use super::test_ca::{TestCa, ask, certificates, chain, holder, key, request};
 
 /// As a member with this list verifies another one's certificates.
 fn verify(chain: &[CertificateDer<'_>], list: &TrustList, ca: &TestCa) -> Result<(), webpki::Error> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lineside_certs::{AuthorityError, Revoke, Trust, TrustError, Verdict};
 use lineside_wire::{NodeId, Role, SignedTrust};
 
-use crate::test_ca::{TestCa, list};
+use super::test_ca::{TestCa, list};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -41,7 +41,7 @@ fn there_is_a_list_from_the_beginning_and_each_revocation_makes_a_newer_one() {
     let ended = ca.authority.revoke(&Revoke::Node(again.node), ca.now).unwrap();
     assert_eq!(ended.len(), 2, "the certificate and its renewed form");
     let third = second.succeed(&ca.authority.trust().unwrap()).unwrap();
-    assert_eq!(third.judge(&crate::test_ca::holder(&renewed)), Verdict::Revoked);
+    assert_eq!(third.judge(&super::test_ca::holder(&renewed)), Verdict::Revoked);
     assert!(matches!(third.succeed(&ca.authority.trust().unwrap()), Err(TrustError::SameNumber(3))));
     assert!(matches!(third.succeed(second.signed().unwrap()), Err(TrustError::Older { .. })));
     let events: Vec<_> = ca.diary().iter().map(|line| line["event"].to_string()).collect();

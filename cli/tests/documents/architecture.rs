@@ -5,7 +5,7 @@ use std::{
     path::Path,
 };
 
-use crate::pages;
+use super::pages;
 
 /// The direct dependencies of each crate, by folder.
 type Graph = BTreeMap<String, BTreeSet<String>>;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use crate::pages::{self, Page};
+use super::pages::{self, Page};
 
 /// Files whose messages and comments can name a page. The empty string selects scripts and the justfile.
 const SOURCE_EXTENSIONS: [&str; 12] =

@@ -1,6 +1,6 @@
 //! Checks that the messages that the manual quotes exist in the code.
 
-use crate::pages;
+use super::pages;
 
 /// The source of all crates, with continued string literals joined.
 fn code() -> String {

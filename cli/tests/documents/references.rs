@@ -1,6 +1,6 @@
 //! Generates the reference pages' lists and the sample settings files from the binary's own output.
 //!
-//! A test fails when its file is stale. `UPDATE_REFERENCES=1 cargo test --workspace --test documents references`
+//! A test fails when its file is stale. `UPDATE_REFERENCES=1 cargo test --workspace --test integration documents::references`
 //! rewrites the files.
 
 use std::{collections::BTreeMap, fs, net::TcpListener, process::Command};
@@ -9,7 +9,7 @@ use lineside_gateway_api::{ollama, openai};
 use lineside_gateway_core::inference::{self, Field, Treatment};
 use serde_json::Value;
 
-use crate::{COLUMNS_MAX, pages, shell::Shell};
+use super::{COLUMNS_MAX, pages, shell::Shell};
 
 /// Set to rewrite stale files instead of failing.
 const UPDATE: &str = "UPDATE_REFERENCES";
@@ -289,7 +289,7 @@ fn check_file(path: &str, generated: &str) {
     let differs = present.lines().zip(generated.lines()).find(|(present, generated)| present != generated);
     assert!(
         std::env::var_os(UPDATE).is_some(),
-        "{path} is stale: run `{UPDATE}=1 cargo test --workspace --test documents references`\n{differs:#?}"
+        "{path} is stale: run `{UPDATE}=1 cargo test --workspace --test integration documents::references`\n{differs:#?}"
     );
     fs::write(pages::root().join(path), generated).expect("the repository is writable");
 }

@@ -1,22 +1,23 @@
 //! Runs a page's commands as a user would, in a temporary home directory.
 //!
 //! To leave this machine undisturbed, members use free loopback ports, no mDNS and a temporary data directory.
-//! `cargo run --release --` stands for the binary under test.
+//! `cargo run --` stands for the binary under test.
 
 use std::{
     collections::BTreeMap,
     fs,
-    net::{TcpListener, UdpSocket},
     path::{Path, PathBuf},
     process::{Child, Command, Output, Stdio},
     thread::sleep,
     time::{Duration, Instant},
 };
 
-use crate::{blocks::Shown, pages};
+use lineside_tests::{Slot, reserved_address};
+
+use super::{blocks::Shown, pages};
 
 /// Longest wait for a command's expected output, while members start and load models.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Replaces the default data directory, which for root is outside the home directory.
 const DATA_DIR: &str = "data";
@@ -31,28 +32,18 @@ pub(crate) struct Shell {
     /// Members that run in other terminals, by data directory.
     members: BTreeMap<PathBuf, Child>,
     environment: Vec<(&'static str, String)>,
+    _slot: Slot,
 }
 
 impl Shell {
     pub(crate) fn new(page: &str) -> Self {
         // Installed here, so that a slow download does not count against the timeout of `lineside up`.
         lineside_node::runtime::ensure(None, &mut |_| {}).expect("ONNX Runtime can be installed");
+        let slot = Slot::shared();
         let home = tempfile::tempdir().expect("a home");
-        let udp = || {
-            UdpSocket::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a free port").port()
-        };
-        let tcp = || {
-            TcpListener::bind("127.0.0.1:0")
-                .and_then(|socket| socket.local_addr())
-                .expect("a free port")
-                .port()
-        };
-        let udp_1 = udp();
-        let udp_2 = udp();
-        let http_1 = tcp();
-        let http_2 = tcp();
+        let [udp_1, udp_2, http_1, http_2] = [(); 4].map(|()| reserved_address().port());
         let replacements = [
-            ("cargo run --release -- demo", "lineside demo --exit --seconds 3".to_owned()),
+            ("cargo run -- demo", "lineside demo --exit --seconds 3".to_owned()),
             ("0.0.0.0:7444", format!("127.0.0.1:{udp_2}")),
             ("0.0.0.0:8081", format!("127.0.0.1:{http_2}")),
             ("localhost:8080", format!("127.0.0.1:{http_1}")),
@@ -67,7 +58,7 @@ impl Shell {
             ("LINESIDE__MEMBER__DATA_DIR", home.path().join(DATA_DIR).display().to_string()),
         ];
         let replacements = replacements.map(|(written, run)| (written.to_owned(), run)).into();
-        Self { page: page.to_owned(), home, replacements, members: BTreeMap::new(), environment }
+        Self { page: page.to_owned(), home, replacements, members: BTreeMap::new(), environment, _slot: slot }
     }
 
     fn bash(&self, command: &str) -> Command {
@@ -100,6 +91,7 @@ impl Shell {
         }
         let begin = now();
         loop {
+            let attempt = now();
             let Output { status, stdout, stderr } = self.bash(command).output().expect("bash is there");
             let stdout = String::from_utf8_lossy(&stdout);
             let mismatch = expected.and_then(|expected| expected.is_in(&stdout).err());
@@ -114,7 +106,8 @@ impl Shell {
                 String::from_utf8_lossy(&stderr),
                 mismatch.unwrap_or_default()
             );
-            sleep(Duration::from_millis(200));
+            // Models load at a low priority: a command that is repeated at once would take the CPU that it waits for.
+            sleep((attempt.elapsed() * 2).clamp(Duration::from_millis(300), Duration::from_secs(2)));
         }
     }
 

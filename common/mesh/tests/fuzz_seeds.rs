@@ -1,7 +1,5 @@
 //! The fuzz target of the mesh, on stable: see `tests/fuzz/src/stable.rs`.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 #[expect(unreachable_pub, reason = "the fuzzer has it as a library")]
 #[path = "../../../tests/fuzz/src/mesh.rs"]
 mod mesh;

@@ -1,14 +1,11 @@
 //! The fuzz targets of the wire, on stable: see `tests/fuzz/src/stable.rs`.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::collections::BTreeMap;
 
 use lineside_wire::FRAME_HEAD_BYTES;
 
-#[path = "../../../tests/fuzz/src/parts.rs"]
-mod parts;
-mod samples;
+use crate::samples;
+
 #[path = "../../../tests/fuzz/src/stable.rs"]
 mod stable;
 #[expect(unreachable_pub, reason = "the fuzzer has it as a library")]

@@ -1,7 +1,5 @@
 //! `docs/PROTOCOL.md` against the code: every example is decoded and made again, every table compared.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -16,7 +14,7 @@ use lineside_wire::{
 use serde::{Deserialize, Deserializer, de};
 use serde_json::{Map, Value, json};
 
-mod samples;
+use crate::samples;
 
 const DOCUMENT: &str = include_str!("../../../docs/PROTOCOL.md");
 const FRAMES: &str = include_str!("samples/frames.md");

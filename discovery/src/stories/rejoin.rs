@@ -74,7 +74,9 @@ fn halves_that_took_each_other_for_dead_find_together_within_a_round_of_calls_to
 
 #[test]
 fn a_machine_that_does_not_come_back_after_a_power_cut_is_down_until_it_speaks_and_for_a_day_at_most() {
-    for seed in SEEDS {
+    // Each even seed simulates a whole day, so all seeds run only in a long run, such as `just simulate`.
+    let count = if std::env::var_os("LINESIDE_SIM_SEEDS").is_some() { usize::MAX } else { 2 };
+    for seed in SEEDS.take(count) {
         let mut floor = Floor::formed(4, seed, 0.0);
         floor.pass(Duration::from_secs(2));
         floor.leave(4);

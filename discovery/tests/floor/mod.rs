@@ -1,8 +1,5 @@
 //! Members in one process, joined by a carrier in memory in the place of the mesh.
 
-#![allow(dead_code, reason = "each test program uses a part of it")]
-#![allow(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::{
     collections::HashMap,
     net::SocketAddr,

@@ -2,7 +2,7 @@
 
 use lineside_jobs::{Ended, Kind, NewDocument, NewJob, Owner, Status, UnixMs, Webhook};
 
-use crate::shelf::{Shelf, answer, document, job};
+use super::shelf::{Shelf, answer, document, job};
 
 const HOUR: UnixMs = 3_600_000;
 const DAY: UnixMs = 24 * HOUR;

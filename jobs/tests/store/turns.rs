@@ -2,7 +2,7 @@
 
 use lineside_jobs::{NewJob, Owner};
 
-use crate::shelf::{Shelf, job};
+use super::shelf::{Shelf, job};
 
 fn named(name: char, owner: Owner, batch: Option<u64>) -> NewJob {
     let mut job = NewJob { owner, part_of: batch.map(|batch| (batch, String::new())), ..job("press") };

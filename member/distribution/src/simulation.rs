@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Seeds of an ordinary test run; `just simulate` runs more.
-const SEEDS: &str = "0..600";
+const SEEDS: &str = "0..200";
 const EVENTS: usize = 14;
 const MODELS: [&str; 2] = ["seam", "weld"];
 

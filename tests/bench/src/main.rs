@@ -1,18 +1,18 @@
 //! Measurements against peers, as ratios.
 //!
 //! ```text
-//! cargo run --profile dist -p lineside-bench -- table      all targets and what is reached: one caller, and the next three
-//! cargo run --profile dist -p lineside-bench -- rpc        one hop to a node, beside gRPC (tonic, mutual TLS) and bare UDP
-//! cargo run --profile dist -p lineside-bench -- gateway    HTTP through a gateway, beside nginx
-//! cargo run --profile dist -p lineside-bench -- forms      one request by HTTP/1.1, HTTP/2 and gRPC, in JSON and binary
-//! cargo run --profile dist -p lineside-bench -- engine     models through a gateway and a node, beside ONNX Runtime alone
-//! cargo run --profile dist -p lineside-bench -- generate   texts by a language model, beside other servers
-//! cargo run --profile dist -p lineside-bench -- jobs       requests that are taken for later, beside a log file
-//! cargo run --profile dist -p lineside-bench -- copies     calls while a node copies a model, beside calls without
-//! cargo run --profile dist -p lineside-bench -- failover   what a lost server costs callers, beside nginx
-//! cargo run --profile dist -p lineside-bench -- json       reading a tensor from JSON, beside serde_json
-//! cargo run --profile dist -p lineside-bench -- start      cold start, forming a cluster, memory
-//! cargo run --profile dist -p lineside-bench -- station    from trigger to result, the cost of recording, searches
+//! just bench table      all targets and what is reached: one caller, and the next three
+//! just bench rpc        one hop to a node, beside gRPC (tonic, mutual TLS) and bare UDP
+//! just bench gateway    HTTP through a gateway, beside nginx
+//! just bench forms      one request by HTTP/1.1, HTTP/2 and gRPC, in JSON and binary
+//! just bench engine     models through a gateway and a node, beside ONNX Runtime alone
+//! just bench generate   texts by a language model, beside other servers
+//! just bench jobs       requests that are taken for later, beside a log file
+//! just bench copies     calls while a node copies a model, beside calls without
+//! just bench failover   what a lost server costs callers, beside nginx
+//! just bench json       reading a tensor from JSON, beside serde_json
+//! just bench start      cold start, forming a cluster, memory
+//! just bench station    from trigger to result, the cost of recording, searches
 //! ```
 //!
 //! Systems run in turn, A B B A, in one invocation, so that a machine whose speed drifts treats both alike; a system

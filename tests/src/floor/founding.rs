@@ -11,7 +11,7 @@ use lineside_certs::{AUTHORITY_DIRECTORY, Authority};
 use lineside_wire::Role;
 
 use super::{Floor, copy_model, identity_of};
-use crate::{Member, Outsider, PATIENCE, Plan, member::Surroundings, turn};
+use crate::{Member, Outsider, PATIENCE, Plan, Slot, member::Surroundings};
 
 /// What a line to paste has before its token.
 const BEFORE_TOKEN: &str = " --join ";
@@ -19,7 +19,7 @@ const BEFORE_TOKEN: &str = " --join ";
 impl Floor {
     /// A cluster that its first member makes by itself, in an empty data directory. That member holds the authority's key.
     pub async fn founded(models: &[&str], founder: Plan) -> Self {
-        let turn = turn::take().await;
+        let slot = Slot::shared();
         let home = tempfile::Builder::new().prefix("lineside-story-").tempdir().expect("a directory");
         let repository = home.path().join("models");
         fs::create_dir(&repository).expect("writable");
@@ -44,7 +44,7 @@ impl Floor {
             models: repository,
             home,
             issued: 0,
-            _turn: turn,
+            _slot: slot,
         }
     }
 

@@ -32,7 +32,7 @@ async fn assert_spent(floor: &Floor) {
 
 /// A new day in the middle of the story would bring a new budget.
 async fn avoid_midnight() {
-    let margin = PATIENCE * 4;
+    let margin = PATIENCE * 2;
     eventually("midnight has passed", margin * 2, async || {
         let left = 86_400 - SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() % 86_400;
         if left > margin.as_secs() { Ok(()) } else { Err(format!("{left} s to go")) }

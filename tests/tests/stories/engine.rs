@@ -131,7 +131,8 @@ async fn statistics(http: &mut Http) -> Value {
 #[tokio::test]
 async fn a_thousand_cancelled_calls_leave_an_empty_queue() {
     const CALLS: u32 = 1_000;
-    let mut floor = Floor::empty(&["slow-add"]).await;
+    // A node without CPU looks stalled: its calls are then repeated, and the queue has more than these.
+    let mut floor = Floor::alone(&["slow-add"]).await;
     let press = Plan::node("press").set("node.queue_max", 2 * CALLS);
     floor.start_all([Plan::gateway("gateway"), press]).await;
     let client = floor.client(&["gateway"]).await;
@@ -228,7 +229,8 @@ async fn memory_comes_back_when_models_go() {
 async fn a_model_that_never_ends_takes_no_more_than_its_trial() {
     /// Minutes of work for a trial that may take seconds.
     const ENDLESS: &str = "[warmup]\nruns = 1000\nshape = { x = [20000, 784] }\n";
-    let mut floor = Floor::empty(&["add", "mlp"]).await;
+    // Trials run at a low priority, and that of `add` has the same three seconds.
+    let mut floor = Floor::alone(&["add", "mlp"]).await;
     fs::write(floor.models().join("mlp/model.toml"), ENDLESS).unwrap();
     let press = Plan::node("press").set("node.trial_time_max", "3s");
     floor.start_all([Plan::gateway("gateway"), press]).await;

@@ -225,9 +225,9 @@ async fn where_every_node_is_full_the_gateway_says_so_at_once_and_tries_no_more(
 
 #[tokio::test]
 async fn a_client_that_asks_for_everything_leaves_something_to_others() {
-    // Few enough that the nodes, who do not know the gateway's clients, refuse none of them also on a machine that does much else.
+    // Few enough that the nodes, who do not know the gateway's clients, refuse none of them.
     let gateway = Plan::gateway("gateway").set("gateway.in_flight_max", 12);
-    let floor = two_nodes(Floor::empty(&MODELS).await, |plan| plan, gateway).await;
+    let floor = two_nodes(Floor::alone(&MODELS).await, |plan| plan, gateway).await;
     let gateway = Gateway::of(&floor);
     let refused = Arc::new(AtomicU32::new(0));
     let mut greedy = JoinSet::new();

@@ -5,7 +5,7 @@ use std::fs;
 use lineside_tests::{Floor, PATIENCE, Plan, Release, eventually};
 use lineside_wire::{MemberRow, Role};
 
-use crate::{
+use super::{
     copying::{empty, serves},
     updates::{ADD, put, retrained, run, start_each},
 };

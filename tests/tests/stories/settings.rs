@@ -6,7 +6,7 @@ use lineside_certs::{AUTHORITY_DIRECTORY, IDENTITY_DIRECTORY, Identity};
 use lineside_tests::{Ended, Floor, PATIENCE, Plan, Release, eventually};
 use lineside_wire::{MemberRow, Role};
 
-use crate::draining::copy_private;
+use super::draining::copy_private;
 
 #[tokio::test]
 async fn settings_reach_a_member_and_go_back_when_it_does_not_start_with_them() {

@@ -15,7 +15,7 @@ use lineside_wire::{MemberRow, Role};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::copying::{empty, serves};
+use super::copying::{empty, serves};
 
 pub(crate) const ADD: &[u8] = include_bytes!("../../../models/repository/add/1/model.onnx");
 const DEFECTS: &[u8] = include_bytes!("../../../models/repository/surface-defects/1/model.onnx");

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use lineside_tests::{Floor, Load, PATIENCE, Plan, Release};
 
-use crate::draining::{TwoGateways, takes_its_part};
+use super::draining::{TwoGateways, takes_its_part};
 
 const NODES: [&str; 2] = ["press", "weld"];
 const GATEWAYS: [&str; 2] = ["gateway", "gate"];

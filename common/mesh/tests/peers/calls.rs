@@ -6,7 +6,7 @@ use lineside_mesh::{CallFailure, Destination, MeshConfig, Outbound, testing::See
 use lineside_wire::{CallContext, Empty, FaultCode, Role, method};
 use tokio::{task::unconstrained, time::timeout};
 
-use crate::floor::{Floor, Member, PATIENCE, POISON, hold, infer, ping};
+use super::floor::{Floor, Member, PATIENCE, POISON, hold, infer, ping};
 
 #[tokio::test]
 async fn what_is_too_long_for_a_frame_fails_alone() {

@@ -7,7 +7,7 @@ use lineside_mesh::{CallFailure, DialError, MTU_MAX, MeshConfig, testing::Seen};
 use lineside_wire::Role;
 use tokio::time::timeout;
 
-use crate::floor::{Floor, Member, PATIENCE, ping};
+use super::floor::{Floor, Member, PATIENCE, ping};
 
 #[tokio::test]
 async fn another_cluster_is_refused_with_a_reason_on_both_sides() {

@@ -10,7 +10,7 @@ use lineside_wire::{
 };
 use tokio::time::timeout;
 
-use crate::floor::{Floor, Member, PATIENCE, infer, ping};
+use super::floor::{Floor, Member, PATIENCE, infer, ping};
 
 #[tokio::test]
 async fn hostile_frames_end_their_call_and_not_the_process() {

@@ -7,7 +7,7 @@ use lineside_mesh::{CallFailure, MeshConfig, Outbound};
 use lineside_wire::{Empty, FaultCode, MembersResult, decode_part, method};
 use tokio::time::timeout;
 
-use crate::floor::{Floor, PATIENCE, count_to, full_cluster, ping};
+use super::floor::{Floor, PATIENCE, count_to, full_cluster, ping};
 
 #[tokio::test]
 async fn the_list_of_a_full_cluster_passes_whole_and_as_an_item() {

@@ -9,7 +9,7 @@ use lineside_mesh::{CallFailure, Destination, MeshConfig, Timing, testing::Seen}
 use lineside_wire::{Empty, PayloadBuilder, Role};
 use tokio::{net::UdpSocket, time::timeout};
 
-use crate::floor::{Floor, Member, PATIENCE, hold, infer, ping};
+use super::floor::{Floor, Member, PATIENCE, hold, infer, ping};
 
 #[tokio::test]
 async fn a_restarted_peer_is_found_again_by_the_next_call() {

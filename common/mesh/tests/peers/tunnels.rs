@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::floor::{Far, Floor, Member, PATIENCE, hold, infer, ping};
+use super::floor::{Far, Floor, Member, PATIENCE, hold, infer, ping};
 
 async fn tunnel(from: &Member, to: &Member, far: Far) -> Tunnel {
     let call = Outbound::new(method::JOBS_ENGINE_CONNECT, far);

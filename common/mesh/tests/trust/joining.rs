@@ -22,7 +22,7 @@ use lineside_wire::{
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use tokio::time::timeout;
 
-use crate::floor::{Floor, Member, PATIENCE, Raw, close_code, end_of, raw_request};
+use super::floor::{Floor, Member, PATIENCE, Raw, close_code, end_of, raw_request};
 
 /// Admits joiners as the authority says, and counts their requests.
 struct AuthorityEnrolment {

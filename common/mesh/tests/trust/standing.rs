@@ -18,7 +18,7 @@ use rustls::{
 };
 use tokio::time::timeout;
 
-use crate::floor::{Floor, Member, PATIENCE, Raw, close_code, end_of, hold, ping, raw_request};
+use super::floor::{Floor, Member, PATIENCE, Raw, close_code, end_of, hold, ping, raw_request};
 
 /// How long a revocation may take from one member's knowing of it to the end of the connection.
 const SOON: Duration = Duration::from_secs(1);

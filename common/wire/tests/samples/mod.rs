@@ -1,5 +1,4 @@
 //! Frames as members send them, by name. `docs/PROTOCOL.md` shows them and the fuzz targets begin with them.
-#![allow(dead_code, reason = "each test takes what it needs")]
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod lineside;
 mod load;
+#[cfg_attr(not(feature = "tonic-peer"), path = "without_tonic.rs")]
 pub(crate) mod tonic;
 pub(crate) mod udp;
 

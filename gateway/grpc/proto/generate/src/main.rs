@@ -32,7 +32,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let source = fs::read(proto.join(SOURCE))?;
     fs::write(server.join("mod.rs"), index(fingerprint(&source)))?;
 
-    let client = grpc.join("../tests/grpc/generated");
+    let client = grpc.join("../tests/gateway/grpc/generated");
     fs::create_dir_all(&client)?;
     tonic_prost_build::configure()
         .build_server(false)

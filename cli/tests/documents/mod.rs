@@ -102,7 +102,8 @@ fn quickstart_has_the_setup_that_other_pages_assume() {
 #[test]
 fn continuous_integration_runs_the_readme_test_command() {
     assert!(commands_of("README.md").iter().any(|command| command == RUN_ALL_TESTS));
-    assert!(pages::read("justfile").lines().any(|line| line.trim() == RUN_ALL_TESTS), "`just test` runs it");
+    let is_stage = |line: &str| line.starts_with("stage ") && line.ends_with(RUN_ALL_TESTS);
+    assert!(pages::read(".ci/check").lines().any(is_stage), "`just check` runs it");
 }
 
 #[test]

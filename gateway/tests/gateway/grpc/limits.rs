@@ -17,11 +17,13 @@ use prost::Message as _;
 use tokio::{net::TcpStream, task::JoinSet, time::timeout};
 use tonic::{Code, Status};
 
+use super::{
+    client::{Client, byte, raw, refused},
+    inference::{ModelMetadataRequest, RepositoryModelLoadRequest, ServerLiveRequest, ServerReadyRequest},
+};
 use crate::{
     caller::Caller,
-    client::{Client, byte, raw, refused},
     gate::{Gate, PATIENCE, config, eventually},
-    inference::{ModelMetadataRequest, RepositoryModelLoadRequest, ServerLiveRequest, ServerReadyRequest},
 };
 
 const INFER: &str = "/inference.GRPCInferenceService/ModelInfer";

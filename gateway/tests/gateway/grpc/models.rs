@@ -5,10 +5,12 @@ use std::sync::{Arc, Mutex};
 use lineside_gateway::{Change, GatewayConfig, ModelControl};
 use tonic::Code;
 
-use crate::{
+use super::{
     client::{Client, refused},
-    gate::{Gate, config},
     inference::*,
+};
+use crate::{
+    gate::{Gate, config},
     line::Log,
 };
 

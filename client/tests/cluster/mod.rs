@@ -1,7 +1,5 @@
 //! A client and members over loopback.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 mod examples;
 mod floor;
 mod trust;

@@ -1,8 +1,4 @@
 //! Stories of whole clusters: real processes of the `lineside` binary, real certificates, real models.
-//!
-//! One binary for all of them, so that at most two clusters run at a time (see `lineside_tests`).
-
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
 mod budgets;
 mod clocks;

@@ -9,8 +9,8 @@ use proptest::{collection::vec, prelude::*, sample::select, test_runner::TestRun
 use serde::Deserialize;
 use serde_json::{Value, json, value::RawValue};
 
+use super::client::{Client, raw};
 use crate::{
-    client::{Client, raw},
     gate::{Gate, config},
     mesh::{Floor, infer},
 };
@@ -127,7 +127,7 @@ impl Wires {
             .collect();
         let answer = self.grpc.inference().model_infer(raw(ECHO, &inputs)).await.unwrap().into_inner();
         let one = |(output, bytes): (_, &Bytes)| {
-            let output: &crate::inference::model_infer_response::InferOutputTensor = output;
+            let output: &super::inference::model_infer_response::InferOutputTensor = output;
             let shape = output.shape.iter().map(|dim| u64::try_from(*dim).unwrap()).collect();
             (output.name.clone(), output.datatype.clone(), shape, bytes.clone())
         };

@@ -9,12 +9,10 @@ use lineside_certs::{API_KEY_LIFETIME, ApiKeyOrder, Authority, Trust};
 use lineside_gateway::{GatewayConfig, KeysMode};
 use tonic::{Code, body::Body, codegen::Service as _};
 
-use crate::{
-    client::Client,
-    gate::{Gate, config},
-};
+use super::client::Client;
+use crate::gate::{Gate, config};
 
-const SOURCE: &str = include_str!("../../grpc/proto/open_inference.proto");
+const SOURCE: &str = include_str!("../../../grpc/proto/open_inference.proto");
 
 /// Who lives, is ready, and what software it is.
 const FOR_EVERYBODY: [&str; 2] = ["ServerLive", "ServerReady"];

@@ -11,13 +11,13 @@ use lineside_gateway::{GatewayConfig, KeysMode};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Code, Request, Streaming};
 
-use crate::{
+use super::{
     client::{Client, byte, refused},
-    gate::{Gate, PATIENCE, config, eventually},
     inference::{
         InferParameter, ModelInferRequest, ModelStreamInferResponse, infer_parameter::ParameterChoice,
     },
 };
+use crate::gate::{Gate, PATIENCE, config, eventually};
 
 /// A stream whose requests the test sends one by one.
 struct Talk {

@@ -1,7 +1,5 @@
 //! What every store of jobs must do, whichever engine keeps them.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 mod clock;
 mod shelf;
 mod turns;

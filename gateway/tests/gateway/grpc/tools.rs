@@ -10,10 +10,8 @@ use tonic_health::pb::{
 };
 use tonic_reflection::pb::{v1, v1alpha};
 
-use crate::{
-    client::{Client, Wire, origin},
-    gate::{Gate, PATIENCE},
-};
+use super::client::{Client, Wire, origin};
+use crate::gate::{Gate, PATIENCE};
 
 fn health(client: &Client) -> HealthClient<Wire> {
     HealthClient::with_origin(client.wire.clone(), origin())

@@ -1,12 +1,10 @@
 //! The fuzz targets of the gateway, on stable: see `tests/fuzz/src/stable.rs`.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 #[expect(unreachable_pub, reason = "the fuzzer has it as a library")]
-#[path = "../../tests/fuzz/src/gateway.rs"]
+#[path = "../../../tests/fuzz/src/gateway.rs"]
 mod gateway;
 #[expect(dead_code, reason = "these seeds are written by hand")]
-#[path = "../../tests/fuzz/src/stable.rs"]
+#[path = "../../../tests/fuzz/src/stable.rs"]
 mod stable;
 
 /// Neighbours that each target tries: a second or two in an unoptimised build.

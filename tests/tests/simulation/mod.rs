@@ -5,11 +5,9 @@
 //! and its troubles; the same seed gives the same run to the last packet. See docs/internals/testing.md.
 //!
 //! ```text
-//! LINESIDE_SIM_SEED=7 cargo test -p lineside-tests --test simulation one_seed -- --nocapture     everything it does
-//! LINESIDE_SIM_SEEDS=0..50000 cargo test -p lineside-tests --test simulation many_seeds         as many as you like
+//! just simulate-one 7        everything it does
+//! just simulate 0..50000     as many as you like
 //! ```
-
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
 mod ledger;
 mod node;
@@ -46,15 +44,15 @@ fn check(seed: u64) -> Result<Summary, String> {
         let trace = run(plan.clone(), true).1;
         format!(
             "seed {seed}: {what}\n{plan:#?}\nthe last of {} events:\n{}\nall of them: \
-             LINESIDE_SIM_SEED={seed} cargo test -p lineside-tests --test simulation one_seed -- --nocapture",
+             just simulate-one {seed}",
             trace.len(),
             world::tail(&trace, 60)
         )
     })
 }
 
-/// What continuous integration runs.
-const SEEDS: Range<u64> = 0..2_000;
+/// The default. `just check-all` runs ten times as many.
+const SEEDS: Range<u64> = 0..200;
 
 fn seeds() -> Range<u64> {
     let Ok(text) = env::var("LINESIDE_SIM_SEEDS") else { return SEEDS };
@@ -64,6 +62,8 @@ fn seeds() -> Range<u64> {
 
 #[test]
 fn whatever_goes_wrong_no_rule_is_broken_in_many_seeds() {
+    // It keeps two cores busy, which a test that needs the machine alone must not see.
+    let _slot = lineside_tests::Slot::shared();
     let seeds = seeds();
     let next = AtomicU64::new(seeds.start);
     let failed = AtomicBool::new(false);

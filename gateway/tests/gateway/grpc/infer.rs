@@ -6,14 +6,16 @@ use bytes::Bytes;
 use lineside_wire::{Datatype, Parameter};
 use tonic::{Code, Request, codec::CompressionEncoding};
 
-use crate::{
+use super::{
     client::{Client, byte, parameter, raw, refused},
-    gate::{Gate, eventually},
     inference::{
         InferTensorContents, ModelInferRequest, ModelMetadataRequest,
         infer_parameter::ParameterChoice,
         model_infer_request::{InferInputTensor, InferRequestedOutputTensor},
     },
+};
+use crate::{
+    gate::{Gate, eventually},
     line::PRESS,
 };
 

@@ -1,0 +1,8 @@
+//! Integration tests of discovery, with its real threads and mDNS.
+
+#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
+
+mod cluster;
+mod floor;
+mod mdns;
+mod watchdog;

@@ -1,0 +1,23 @@
+//! The gRPC service over real sockets, with the gateway's made-up cluster behind it.
+
+
+#[allow(
+    clippy::all,
+    clippy::semicolon_if_nothing_returned,
+    dead_code,
+    missing_docs,
+    unreachable_pub,
+    reason = "made by `just grpc-code`, by rules of its own"
+)]
+#[rustfmt::skip]
+#[path = "generated/inference.rs"]
+mod inference;
+
+mod client;
+mod infer;
+mod limits;
+mod models;
+mod permissions;
+mod stream;
+mod tools;
+mod wires;
