@@ -74,6 +74,11 @@ def test_a_cache_above_its_limit_is_emptied(checkout):
     assert done.returncode == 1 and "starts cold" in done.stderr
 
 
+def test_incremental_state_goes_before_the_builds(checkout):
+    checkout.run("mkdir -p target/debug/incremental; touch target/lib; head -c 5000000 /dev/urandom >target/debug/incremental/a")
+    assert checkout.run("test -e target/lib && test ! -e target/debug/incremental", CHECK_CACHE_MB="2").returncode == 0
+
+
 def test_a_directory_with_other_files_is_rejected(checkout):
     checkout.copy.mkdir(parents=True)
     (checkout.copy / "thesis.txt").write_text("years of work")
