@@ -43,12 +43,16 @@ async fn is_port_closed(address: SocketAddr) -> bool {
         // Of a connected socket alone the system tells what came back for it.
         socket.connect(address).await.ok()?;
         let told = match socket.send(PROBE).await {
-            Ok(_) => socket.recv(&mut [0; 64]).await.map(drop),
+            Ok(_) => match timeout(ANSWER_WITHIN, socket.recv(&mut [0; 64])).await {
+                Ok(received) => received.map(drop),
+                // On a busy machine the timer can fire before the runtime has seen a refusal that came in time.
+                Err(_) => Err(socket.take_error().ok()??),
+            },
             Err(error) => Err(error),
         };
         Some(told.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused))
     };
-    timeout(ANSWER_WITHIN, refusal).await.ok().flatten().unwrap_or(false)
+    refusal.await.unwrap_or(false)
 }
 
 /// How often a connection is looked at on which something was sent that is to be acknowledged. A live peer on a LAN
