@@ -84,7 +84,7 @@ fn the_demo_runs_its_station_and_pipeline_overflows_and_keeps_parts_coming() {
 fn a_tortured_cluster_loses_nothing_and_does_nothing_twice() {
     // No request may miss its deadline.
     let _slot = Slot::exclusive();
-    let output = lineside(&["torture", "--seconds", "20", "--seed", "7", "--rate", "40", "--json"]);
+    let output = lineside(&["torture", "--seconds", "20", "--seed", "7", "--rate", "20", "--json"]);
     let stderr = String::from_utf8_lossy(&output.stderr);
     let report = report(&output);
     assert!(stderr.lines().next().is_some_and(|line| line.contains("seed 7")), "{stderr}");

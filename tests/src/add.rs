@@ -12,7 +12,7 @@ use crate::{Http, HttpAnswer};
 const ROUNDS_PER_MS: u64 = 25;
 
 /// The header that gives a slow sum time enough on a machine that does much else: inference yields to everything.
-pub const PATIENTLY: (&str, &str) = ("x-request-timeout-ms", "25000");
+pub const PATIENTLY: (&str, &str) = ("x-request-timeout-ms", "60000");
 
 /// What is to be added, and how slowly.
 #[derive(Clone, Copy, Debug)]

@@ -24,8 +24,9 @@ use tokio::{
 use crate::{Added, Addends, Http, PATIENCE, PATIENTLY, eventually};
 use caller::{Caller, Failure};
 
-/// Between two calls of one caller: enough for failure detection to get its share of two cores.
-const PAUSE: Duration = Duration::from_millis(3);
+/// Between two calls of one caller. With less, the callers of the stories that run side by side fill the cores, and the
+/// models' threads, which yield to them, starve.
+const PAUSE: Duration = Duration::from_millis(10);
 
 /// What callers got so far.
 #[derive(Clone, Debug, Default)]

@@ -316,7 +316,8 @@ async fn calls(floor: &Floor) -> Result<u32, String> {
 
 #[tokio::test]
 async fn a_full_disk_refuses_jobs_and_nothing_else_until_there_is_room() {
-    let mut floor = Floor::empty(&["echo", "slow-add"]).await;
+    // Two seconds of the model's time can take minutes beside other clusters.
+    let mut floor = Floor::alone(&["echo", "slow-add"]).await;
     let plan = Plan::up("press").set("jobs.disk_free_percent", 0).bears_full_disk();
     floor.start(plan).await;
     floor.formed().await;
