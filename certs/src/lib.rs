@@ -138,9 +138,9 @@ pub use request::{
 pub use settings::{InvalidRevision, revisions_digest};
 pub use show::CertificateSummary;
 pub use tls::{
-    Joining, PresentedAuthority, TlsError, client_config, client_config_by, join_client_config,
-    join_server_name, outside_client_config, provider, server_config, server_config_by, system_roots,
-    web_client_verifier, web_provider,
+    Joining, PresentedAuthority, TlsError, client_config, client_config_by, device_client_config,
+    join_client_config, join_server_name, outside_client_config, provider, server_config, server_config_by,
+    system_roots, web_client_verifier, web_provider,
 };
 pub use token::{
     InvalidToken, InvalidTokenId, JOIN_EXPORTER_LABEL, TOKEN_ADDRESSES_MAX, TOKEN_BYTES_MAX, TOKEN_PORT,

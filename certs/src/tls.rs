@@ -3,6 +3,7 @@
 //! What a side trusts is baked into its settings: after a change of [`Trust`] they are made anew. Each has exactly one
 //! revocation list of each authority; of two, verification would go by the first, and an old one could hide a revocation.
 
+mod device;
 mod join;
 mod outside;
 mod validity;
@@ -22,11 +23,12 @@ use rustls::{
 };
 use rustls_pki_types::CertificateRevocationListDer;
 
-use self::{join::JoinerCertificates, validity::EndOnlyVerifier};
 pub use self::{
+    device::device_client_config,
     join::{PresentedAuthority, join_client_config, join_server_name},
     outside::{outside_client_config, system_roots},
 };
+use self::{join::JoinerCertificates, validity::EndOnlyVerifier};
 use crate::{Clock, Identity, JoinCertificates, Trust};
 
 /// Why an identity cannot be used for TLS.

@@ -6,9 +6,9 @@ mod trigger;
 
 use std::time::Duration;
 
-use lineside_station_camera::CameraConfig;
+use lineside_station_camera::{CameraConfig, CameraMode};
 
-pub use trigger::{ModbusClientConfig, ModbusServerConfig, TriggerConfig};
+pub use trigger::{ModbusClientConfig, ModbusServerConfig, RegisterTable, TriggerConfig};
 
 /// Most stations in a member's settings. Each one that runs has a camera thread.
 pub const STATIONS_MAX: usize = 32;
@@ -100,6 +100,9 @@ impl StationConfig {
         let problem = "must be set for an RTSP camera, whose images are old when they arrive; measure their age, \
                        often 100ms to 400ms";
         check(!self.camera.is_rtsp() || !self.camera_delay.is_zero(), "camera_delay", problem)?;
+        let has_timer = matches!(self.trigger, TriggerConfig::Timer { .. });
+        let problem = "cannot be \"per-part\" with a timer, which knows nothing of the camera's trigger";
+        check(!self.is_per_part() || !has_timer, "camera_mode", problem)?;
         self.trigger.validate()
     }
 
@@ -126,6 +129,10 @@ impl StationConfig {
     /// Whether the camera is a program. Only a machine's own settings file may name one.
     pub fn has_command(&self) -> bool {
         !self.camera.command.is_empty()
+    }
+
+    pub(crate) fn is_per_part(&self) -> bool {
+        self.camera.mode == CameraMode::PerPart
     }
 }
 

@@ -18,7 +18,7 @@ use lineside_station_machine::{
 
 use crate::{
     BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, Observer, Prediction,
-    StationConfig, TriggerConfig, TriggerError, prediction, status::Progress,
+    StationConfig, TriggerConfig, TriggerError, cadence::Cadence, prediction, status::Progress,
 };
 
 type Caller = oneshot::Sender<Result<Arc<Inspection>, TriggerError>>;
@@ -63,6 +63,7 @@ pub(crate) struct Driver {
     inspector: Arc<dyn Inspector>,
     observer: Arc<dyn Observer>,
     current: Current,
+    cadence: Cadence,
     /// A verdict that the Modbus client has not written yet, by its deadline. The observer does not know of it.
     undelivered: Option<(std::time::Instant, Arc<Inspection>)>,
     signals: watch::Sender<StationSignals>,
@@ -76,14 +77,28 @@ impl Driver {
         inspector: Arc<dyn Inspector>,
         observer: Arc<dyn Observer>,
     ) -> Self {
-        let timing = Timing { camera_delay: config.camera_delay, deadline: config.deadline };
+        let timing = Timing {
+            camera_delay: config.camera_delay,
+            deadline: config.deadline,
+            is_per_part: config.is_per_part(),
+        };
         let machine = Machine::new(timing, Instant::now().into_std());
         let signals = machine.signals();
-        let progress =
-            Progress { state: machine.state(), counts: signals.counts, last: None, last_missed: None };
+        let progress = Progress::new(machine.state(), signals.counts);
         let (signals, progress) = (watch::Sender::new(signals), watch::Sender::new(progress));
-        let current = Current::default();
-        Self { config, machine, camera, inspector, observer, current, undelivered: None, signals, progress }
+        let (current, cadence) = Default::default();
+        Self {
+            config,
+            machine,
+            camera,
+            inspector,
+            observer,
+            current,
+            cadence,
+            undelivered: None,
+            signals,
+            progress,
+        }
     }
 
     pub(crate) fn signals(&self) -> watch::Receiver<StationSignals> {
@@ -99,6 +114,7 @@ impl Driver {
             tokio::select! {
                 request = requests.recv() => self.take_request(request.unwrap_or(Request::Stop)),
                 step = finish_step(&mut self.current.step) => self.take_step(step),
+                frame = self.camera.next_part(), if self.config.is_per_part() => self.take_part_image(frame),
                 () = sleep_until(self.machine.next_wake().into()) => self.apply(Input::Wake),
             }
         }
@@ -111,13 +127,15 @@ impl Driver {
                 _ = applied.send(());
             }
             Request::Call { part, caller } => {
-                let triggers = self.machine.signals().counts.triggers;
-                self.apply(Input::Trigger);
-                if self.machine.signals().counts.triggers == triggers {
-                    _ = caller.send(Err(TriggerError::Busy));
-                } else {
+                // An inspection that is past its deadline must not make this caller busy.
+                self.apply(Input::Wake);
+                // Before the trigger, which may end the inspection at once.
+                if self.machine.state() == State::Idle {
                     (self.current.part, self.current.caller) = (part, Some(caller));
+                } else {
+                    _ = caller.send(Err(TriggerError::Busy));
                 }
+                self.apply(Input::Trigger);
             }
             Request::Delivered(deadline) => {
                 if let Some((_, inspection)) = self.undelivered.take_if(|(own, _)| *own == deadline) {
@@ -148,7 +166,11 @@ impl Driver {
     ) -> Result<Input, (ErrorCode, String)> {
         let Frame { bytes, media_type, arrived } = frame.map_err(|error| {
             let code = match error {
-                CameraError::Starting | CameraError::Down(_) => ErrorCode::CameraDown,
+                CameraError::Starting | CameraError::Down(_) | CameraError::LoginRejected(_) => {
+                    ErrorCode::CameraDown
+                }
+                CameraError::Damaged(_) => ErrorCode::DamagedImage,
+                CameraError::Lagging => ErrorCode::OldImage,
                 CameraError::Stalled => ErrorCode::NoImage,
                 CameraError::Frozen => ErrorCode::FrozenImage,
             };
@@ -156,6 +178,15 @@ impl Driver {
         })?;
         self.current.image = Some(Image { bytes, media_type: media_type.to_owned() });
         Ok(Input::Image { number, arrived })
+    }
+
+    fn take_part_image(&mut self, Frame { bytes, media_type, arrived }: Frame) {
+        // An inspection that is past its deadline must not be recorded with this image.
+        self.apply(Input::Wake);
+        if self.machine.state() == State::Acquiring {
+            self.current.image = Some(Image { bytes, media_type: media_type.to_owned() });
+        }
+        self.apply(Input::PartImage { arrived });
     }
 
     fn take_prediction(
@@ -184,7 +215,7 @@ impl Driver {
             match output {
                 Output::Acquire { number, part, not_before } => {
                     let camera = self.camera.clone();
-                    self.current.part = part.map(|part| part.to_string());
+                    self.current.part = part.map(|part| part.to_string()).or(self.current.part.take());
                     self.current.step =
                         Some(Box::pin(
                             async move { Step::Image(number, camera.frame_after(not_before).await) },
@@ -194,13 +225,22 @@ impl Driver {
                 Output::Finished(inspection) => finished.push(self.conclude(&inspection)),
             }
         }
+        let has_timer = matches!(self.config.trigger, TriggerConfig::Timer { .. });
+        let may_be_per_part = self.config.has_command() && !self.config.is_per_part() && !has_timer;
         self.progress.send_modify(|progress| {
             if progress.counts.missed != signals.counts.missed {
                 progress.last_missed = Some(now);
             }
+            if progress.counts.triggers != signals.counts.triggers && may_be_per_part {
+                self.cadence.trigger(self.camera.health().frames, now);
+                progress.looks_per_part = self.cadence.is_per_part();
+            }
             (progress.state, progress.counts) = (self.machine.state(), signals.counts);
             if let Some((inspection, _)) = finished.last() {
                 progress.last = Some(inspection.summary());
+                if inspection.result == Outcome::Error(ErrorCode::DamagedImage) {
+                    progress.last_damaged = Some(now);
+                }
             }
         });
         self.report_withdrawal(&signals);
@@ -251,6 +291,9 @@ impl Driver {
     fn conclude(&mut self, finished: &Finished) -> (Arc<Inspection>, Option<Caller>) {
         let current = std::mem::take(&mut self.current);
         let &Finished { number, outcome, score, image_wait, total, .. } = finished;
+        if image_wait.is_none() && self.config.is_per_part() {
+            self.camera.report_missing_image();
+        }
         let error = outcome.error().map(|code| {
             // The deadline may have passed before the failure was seen.
             let message = current.failure.filter(|(seen, _)| *seen == code).map(|(_, message)| message);

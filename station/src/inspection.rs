@@ -62,6 +62,9 @@ pub enum InspectError {
     /// Time ran out.
     #[error("{0}")]
     Deadline(String),
+    /// The image is outside the limits of the model's image check.
+    #[error("{0}")]
+    ImageCheck(String),
     /// Anything else.
     #[error("{0}")]
     Failed(String),
@@ -73,6 +76,7 @@ impl InspectError {
             Self::Unavailable(_) => ErrorCode::ModelUnavailable,
             Self::Overloaded(_) => ErrorCode::Overloaded,
             Self::Deadline(_) => ErrorCode::Deadline,
+            Self::ImageCheck(_) => ErrorCode::ImageCheck,
             Self::Failed(_) => ErrorCode::InferenceFailed,
         }
     }

@@ -9,6 +9,7 @@
 //! `lineside-station-machine` makes every decision. This crate knows no gateway and no member: the model is behind an
 //! [`Inspector`], and whoever keeps results is an [`Observer`].
 
+mod cadence;
 mod config;
 mod driver;
 mod inspection;
@@ -17,11 +18,12 @@ mod prediction;
 mod station;
 mod status;
 
-pub use lineside_station_camera::CameraConfig;
+pub use lineside_station_camera::{CameraConfig, CameraMode};
 pub use lineside_station_machine::{Counts, ErrorCode, Outcome};
 
 pub use config::{
-    InvalidStation, ModbusClientConfig, ModbusServerConfig, STATIONS_MAX, StationConfig, TriggerConfig,
+    InvalidStation, ModbusClientConfig, ModbusServerConfig, RegisterTable, STATIONS_MAX, StationConfig,
+    TriggerConfig,
 };
 pub use inspection::{
     BoxFuture, Failure, Image, InspectError, InspectRequest, Inspection, Inspector, Observer, Prediction,

@@ -159,6 +159,7 @@ impl StationHandle {
         let stopped = || Health {
             error: Some(CameraError::Down("it was stopped".to_owned())),
             frames: 0,
+            dropped: 0,
             restarts: 0,
             last_frame: None,
         };

@@ -13,6 +13,9 @@ use crate::{Inspection, StationConfig};
 /// How long a missed trigger stays among the problems.
 const MISSED_SHOWN_FOR: Duration = Duration::from_secs(60);
 
+/// How long a part that damaged video has cost stays among the warnings: such losses may be rare.
+const DAMAGED_SHOWN_FOR: Duration = Duration::from_secs(600);
+
 /// A station at one moment.
 #[derive(Clone, Debug, Serialize)]
 pub struct Status {
@@ -37,6 +40,10 @@ pub struct Status {
     pub plc: Option<PlcStatus>,
     /// What is wrong now, a sentence each.
     pub problems: Vec<String>,
+    /// What should be changed though it works, a sentence each.
+    pub warnings: Vec<String>,
+    /// Whether its model has an image check. `None` while that is not known.
+    pub image_check: Option<bool>,
 }
 
 /// A station's camera.
@@ -46,10 +53,12 @@ pub struct CameraStatus {
     pub source: String,
     /// Whether it delivers images.
     pub up: bool,
-    /// `ok`, `starting`, `down`, `stalled` or `frozen`.
+    /// `ok`, `starting`, `down`, `stalled`, `frozen`, `damaged` or `lagging`.
     pub state: &'static str,
     /// Usable images since the start.
     pub frames: u64,
+    /// Images that were dropped because they were damaged, or may have been old.
+    pub dropped: u64,
     /// How often its connection or program was started again.
     pub restarts: u64,
 }
@@ -76,6 +85,10 @@ pub(crate) struct Progress {
     pub(crate) counts: Counts,
     pub(crate) last: Option<Inspection>,
     pub(crate) last_missed: Option<Instant>,
+    /// When damaged video last cost a part.
+    pub(crate) last_damaged: Option<Instant>,
+    /// Whether a camera that is not set to be per-part behaves so.
+    pub(crate) looks_per_part: bool,
 }
 
 impl Status {
@@ -100,6 +113,7 @@ impl Status {
                 "a trigger was missed in the last minute: triggers come faster than results".to_owned(),
             );
         }
+        let warnings = progress.warnings(now);
         Self {
             name: config.name.clone(),
             member: config.member.clone(),
@@ -113,11 +127,32 @@ impl Status {
                 up: camera.error.is_none(),
                 state: camera.error.as_ref().map_or("ok", CameraError::code),
                 frames: camera.frames,
+                dropped: camera.dropped,
                 restarts: camera.restarts,
             },
             plc,
             problems,
+            warnings,
+            image_check: None,
         }
+    }
+}
+
+impl Progress {
+    pub(crate) fn new(state: State, counts: Counts) -> Self {
+        Self { state, counts, last: None, last_missed: None, last_damaged: None, looks_per_part: false }
+    }
+
+    fn warnings(&self, now: Instant) -> Vec<String> {
+        let damaged = self.last_damaged.is_some_and(|damaged| now < damaged + DAMAGED_SHOWN_FOR).then_some(
+            "damaged video has cost a part in the last ten minutes: shorten the camera's key frame interval, and check \
+             its network",
+        );
+        let per_part = self.looks_per_part.then_some(
+            "its camera sends one image for each trigger, so a part can get its neighbour's verdict: set camera_mode = \
+             \"per-part\"",
+        );
+        damaged.into_iter().chain(per_part).map(str::to_owned).collect()
     }
 }
 

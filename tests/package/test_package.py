@@ -73,6 +73,24 @@ def test_a_package_of_debian_is_installed_used_upgraded_and_purged(network: Netw
     assert weld.left_behind() == set()
 
 
+def test_the_drop_in_for_stations_allows_port_502_and_devices(network: Network) -> None:
+    belt = network.machine("belt")
+    belt.run(f"dpkg --install {belt.copy(DEBIAN, NEW)}")
+    with belt.file("/etc/lineside/lineside.toml").open("a") as settings:
+        settings.write(
+            '\n[[stations]]\nname = "press"\nmember = "belt"\nmodel = "add"\ncamera = "/dev/video9"\n'
+            'trigger = { kind = "modbus-server", listen = "127.0.0.1:502", allow = ["127.0.0.1"] }\n'
+        )
+    # Not a camera, but a device that the service does not see, and that only its group may open.
+    belt.run("mknod --mode=660 /dev/video9 c 1 3 && chgrp video /dev/video9 && lineside-setup --first")
+    wait_until(lambda: belt.told("lineside stations").stdout.count("station.conf") == 2, belt.log)
+
+    belt.run("install -D -m 644 /usr/share/doc/lineside/examples/station.conf -t /etc/systemd/system/lineside.service.d")
+    belt.run("systemctl daemon-reload && systemctl restart lineside")
+    words = ["no PLC is connected at 127.0.0.1:502", "ffmpeg"]
+    wait_until(lambda: all(word in belt.told("lineside stations").stdout for word in words), belt.log)
+
+
 @pytest.mark.parametrize(("kind", "lister"), [(ARCHIVE, ["tar", "--list", "--file"]), (DEBIAN, ["dpkg-deb", "--contents"])])
 def test_a_package_has_what_a_plant_without_internet_needs(kind: str, lister: list[str]) -> None:
     names = told([*lister, next(PACKAGES.glob(kind.format(NEW)))]).stdout.split()

@@ -141,6 +141,13 @@ def test_the_probes_use_https_where_gateways_reject_http(value: str, scheme: str
     assert [described[probe]["httpGet"]["scheme"] for probe in PROBES] == [scheme] * 3
 
 
+@pytest.mark.parametrize(("port", "capabilities"), [(502, ["NET_BIND_SERVICE"]), (5020, [])])
+def test_only_a_privileged_modbus_port_adds_a_capability(port: int, capabilities: list[str]) -> None:
+    (described,) = chart(f"modbusPorts={{{port}}}")["line-member"]["spec"]["template"]["spec"]["containers"]
+    assert described["ports"][-1] == {"name": f"modbus-{port}", "containerPort": port}
+    assert described["securityContext"]["capabilities"] == {"drop": ["ALL"], "add": capabilities}
+
+
 def pod(engine: Engine, spec: Any, node: str, address: str, volumes: dict[str, pathlib.Path]) -> Container:
     """What a kubelet makes of a pod's arguments, variables and mounts."""
     (described,) = spec["containers"]

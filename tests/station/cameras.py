@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import hashlib
+import itertools
 import json
 import socket
 import subprocess
@@ -25,14 +26,17 @@ PASSWORD = f"{SECRET}@#!"
 class WebCamera(ThreadingHTTPServer):
     """`/snapshot` asks for Digest, and `/stream` for Basic. Each value of the query has a scene of its own."""
 
-    def __init__(self):
+    def __init__(self, qop="auth", algorithm="MD5", tls=None):
         super().__init__(("127.0.0.1", 0), Handler)
-        self.scenes, self.nonce = {}, "first"
+        self.scenes, self.nonce, self.qop, self.algorithm, self.rejected = {}, "first", qop, algorithm, 0
+        self.scheme = "https" if tls else "http"
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
     def url(self, path, scene, login=""):
         self.scenes[scene] = Scene()
-        return f"http://{login}127.0.0.1:{self.server_port}/{path}?{scene}"
+        return f"{self.scheme}://{login}127.0.0.1:{self.server_port}/{path}?{scene}"
 
     def __exit__(self, *_):
         self.shutdown()
@@ -60,20 +64,25 @@ class Handler(BaseHTTPRequestHandler):
         elif self.has_digest():
             self.respond(200, {"Content-Type": "image/jpeg"}, self.server.scenes[scene].file())
         else:
-            self.respond(401, {"WWW-Authenticate": f'Digest realm="camera", qop="auth", nonce="{self.server.nonce}"'})
+            camera = self.server
+            camera.rejected += "Authorization" in self.headers
+            challenge = f'Digest realm="camera", qop="{camera.qop}", algorithm={camera.algorithm}, nonce="{camera.nonce}"'
+            self.respond(401, {"WWW-Authenticate": challenge})
 
     def has_basic(self):
         return self.headers["Authorization"] == "Basic " + base64.b64encode(f"{USER}:{PASSWORD}".encode()).decode()
 
     def has_digest(self):
-        """RFC 7616, section 3.4.1."""
+        """RFC 7616, sections 3.4.1 to 3.4.3."""
         scheme, _, rest = self.headers.get("Authorization", "").partition(" ")
         if scheme != "Digest":
             return False
         fields = parse_keqv_list(parse_http_list(rest))
-        md5 = lambda *texts: hashlib.md5(":".join(texts).encode()).hexdigest()
-        login, request = md5(USER, "camera", PASSWORD), md5("GET", self.path)
-        return fields["response"] == md5(login, self.server.nonce, fields["nc"], fields["cnonce"], "auth", request)
+        digest = lambda *texts: hashlib.new(self.server.algorithm.replace("-", ""), ":".join(texts).encode()).hexdigest()
+        body = [digest("")] if fields["qop"] == "auth-int" else []
+        login, request = digest(USER, "camera", PASSWORD), digest("GET", self.path, *body)
+        expected = digest(login, self.server.nonce, fields["nc"], fields["cnonce"], fields["qop"], request)
+        return fields["response"] == expected and fields["qop"] in self.server.qop.split(",")
 
     def respond(self, status, headers, body=b""):
         self.send_response(status)
@@ -159,9 +168,10 @@ class Stream(contextlib.ExitStack):
         return self
 
     def publish(self, process):
-        while True:
+        # ffmpeg's timestamps count the frames, so these must keep to the clock.
+        for due in itertools.count(time.monotonic(), FRAME_S):
+            time.sleep(max(0, due - time.monotonic()))
             process.stdin.write(self.scene.image().tobytes())
-            time.sleep(FRAME_S)
 
     def watch(self, process):
         while cells := process.stdout.read(16):

@@ -115,14 +115,21 @@ class Plc:
 class PlcServer:
     """The registers of a PLC that a station polls."""
 
-    def __init__(self):
+    def __init__(self, has_inputs=False):
+        self.has_inputs = has_inputs
         self.port, self.loop = free_port(), asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever, daemon=True)
 
     async def listen(self):
-        device = SimDevice(1, [SimData(0, count=REGISTERS, values=0, datatype=DataType.REGISTERS)])
+        registers = lambda: [SimData(0, count=REGISTERS, values=0, datatype=DataType.REGISTERS)]
+        bits = lambda: [SimData(0, values=False, datatype=DataType.BITS)]
+        device = SimDevice(1, (bits(), bits(), registers(), registers()) if self.has_inputs else registers())
         self.server = ModbusTcpServer(device, address=("127.0.0.1", self.port))
         await self.server.serve_forever(background=True)
+
+    def set_inputs(self, *values):
+        """As the PLC's program does: no Modbus function writes them."""
+        asyncio.run_coroutine_threadsafe(self.server.async_setValues(1, 4, TRIGGER, list(values)), self.loop).result(TIMEOUT_S)
 
     def __enter__(self):
         self.thread.start()

@@ -102,7 +102,7 @@ def test_a_frozen_image_of_a_good_part_is_an_error_and_shows_in_status(line, web
     assert (result["result"], result["error"]["name"]) == ("error", "frozen_image")
     line.wait_until(lambda: any("freezing" in row and "frozen" in row for row in line.run("status").stdout.split("\n\n")))
     web.scenes["freezing"].is_frozen = False
-    assert line.inspect("freezing") == Part(0).verdict
+    assert verdict(line.trigger("freezing")) == Part(0).verdict
 
 
 def test_a_command_that_hangs_is_killed_and_started_again(line):

@@ -18,6 +18,7 @@ from records import Records, bits_shown
 TRIGGERS = int(os.environ.get("LINESIDE_STATION_TRIGGERS", 100))
 # Far above the age of a frame, also while other suites keep the cores busy: an older frame shows the part before.
 CAMERA_DELAY_S = 0.4
+DAMAGED_IMAGE = 15
 
 
 @pytest.fixture(scope="module")
@@ -120,6 +121,7 @@ def test_every_verdict_belongs_to_its_part_while_a_node_dies_and_the_camera_free
         errors = [result for result in conveyor.results if result.error]
         print(len(conveyor.results), "triggers; errors:", errors)
         assert all(sum(verdicts) > len(verdicts) / 2 for verdicts in [before, between, after]), errors
+        assert DAMAGED_IMAGE not in [result.error for result in errors], "no frame was lost"
         records = Records.with_new_key(line)
         for name, results in [("server", conveyor.results[::2]), ("client", conveyor.results[1::2])]:
             words = [result.verdict[0] for result in results]

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     pin::Pin,
     sync::{Arc, Mutex, OnceLock, PoisonError},
     task::{Context, Poll},
@@ -14,6 +14,7 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
 use http_body::{Body, Frame, SizeHint};
+use lineside_certs::device_client_config;
 use reqwest::{Client, Proxy, Request, Response, Url};
 use rustls::ClientConfig;
 
@@ -55,6 +56,15 @@ impl ServiceClient {
         let tls = tls(ca.as_ref().map(|(file, _)| file.as_path()))?;
         let proxy = options.proxy.map(Proxy::all).transpose().map_err(describe)?;
         Ok(Self { ca, tls, proxy, pools: Mutex::default() })
+    }
+
+    /// For a device whose own certificate may be in `file`, in place of its CA's. Blocks while it reads it.
+    ///
+    /// # Errors
+    /// The file cannot be read, or has no certificate.
+    pub fn for_device(file: &Path) -> Result<Self, String> {
+        let tls = device_client_config(file).map_err(|error| format!("{}: {error}", file.display()))?;
+        Ok(Self { ca: Some(ca_file(Some(file))?), tls, proxy: None, pools: Mutex::default() })
     }
 
     /// Whether its CA file has changed since it was read. Blocks.

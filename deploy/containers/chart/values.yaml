@@ -21,6 +21,10 @@ dataDirectory: /var/lib/lineside-pod
 
 httpPort: 8080
 
+# The ports of the stations' Modbus servers. One below 1024 adds the capability NET_BIND_SERVICE, which the image's binary
+# must have too: see docs/operations/containers.md.
+modbusPorts: []
+
 # HTTPS if the gateways have gateway.tls_only. Empty: HTTPS if `settings` has it. The chart cannot see pushed settings.
 probeScheme: ""
 

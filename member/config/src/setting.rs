@@ -15,6 +15,7 @@ use lineside_gateway::{
 };
 use lineside_jobs::EngineSecret;
 use lineside_records_quality::AcceptedNok;
+use lineside_station::{CameraMode, RegisterTable};
 use lineside_wire::ModelName;
 
 use super::{
@@ -435,6 +436,8 @@ words! {
     SaslMechanism { "auto" = Auto, "scram-sha-512" = ScramSha512, "scram-sha-256" = ScramSha256, "plain" = Plain }
     Protocol { "lineside" = Lineside, "oip" = Oip, "openai" = OpenAi }
     UnsureMode { "wait" = Wait, "job" = Job }
+    CameraMode { "continuous" = Continuous, "per-part" = PerPart }
+    RegisterTable { "holding" = Holding, "input" = Input }
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@ use std::{
 };
 
 use lineside_station::{
-    CameraConfig, ModbusClientConfig, ModbusServerConfig, STATIONS_MAX, StationConfig, TriggerConfig,
+    CameraConfig, ModbusClientConfig, ModbusServerConfig, RegisterTable, STATIONS_MAX, StationConfig,
+    TriggerConfig,
 };
 use lineside_station_camera::redact;
 use lineside_wire::ModelName;
@@ -30,7 +31,7 @@ const KINDS: [(&str, &[&str], &[&str]); 4] = [
     ("call", &[], &[]),
     ("timer", &["interval"], &[]),
     ("modbus-server", &["listen", "allow"], &["base", "timeout"]),
-    ("modbus-client", &["address"], &["unit", "base", "poll", "timeout"]),
+    ("modbus-client", &["address"], &["unit", "base", "read_from", "poll", "timeout"]),
 ];
 
 impl Table for StationConfig {
@@ -61,17 +62,27 @@ impl Table for StationConfig {
         camera_command(camera.command): "a list of a program and its arguments" as Command;
         "Instead of `camera`: a program that writes JPEG, PNG or BMP images to its standard output. It runs
         without a shell, and cannot be pushed."
+        camera_mode(camera.mode): "\"continuous\" or \"per-part\"";
+        "\"per-part\" is for a command that writes one image for each part, on the camera's own trigger."
+        camera_size(camera.size): "a width and a height such as \"1920x1080\", or \"auto\"";
+        "A video device's resolution. \"auto\" keeps the one that it has."
+        camera_format(camera.format): "ffmpeg's name of a format, such as \"mjpeg\" or \"yuyv422\", or \"auto\"";
+        "A video device's format. Many give their full size and rate only as \"mjpeg\"."
+        camera_rate(camera.rate): "a whole number from 1 to 1000, or \"auto\"";
+        "A video device's frames per second."
         camera_user(camera.user): "a name, or \"none\"" as OrNone;
         "The user for Basic or Digest authentication."
         camera_password_file(camera.password_file): "the path of a file, or \"none\"" as OrNone;
         "File with that user's password. A relative path is in the data directory's `secrets/`."
         camera_ca_file(camera.ca_file): "the path of a file, or \"auto\"";
-        "CA file (PEM) for HTTPS, found like the password file. \"auto\" uses the system's CAs."
+        "For HTTPS, the camera's own certificate or that of its CA (PEM), found like the password file.
+        \"auto\" uses the system's CAs."
         camera_delay: "a time, for example \"80ms\"";
         "How old an image can be when it arrives. The first image that arrives this long after the trigger
         is used. Too short a delay shows the previous part. An RTSP camera needs one."
         camera_timeout(camera.timeout): "a time from 100ms to 24h";
-        "Time without an image after which the connection or the program is started again."
+        "Time without an image after which the connection or the program is started again. For a per-part
+        camera, it counts from the third trigger in a row without an image."
         camera_allow_frozen(camera.allow_frozen): "true or false";
         "Accept an image that equals the one before, as synthetic sources send them."
     };
@@ -122,6 +133,7 @@ pub(super) struct TriggerTable {
     address: Option<String>,
     unit: u8,
     base: u16,
+    read_from: RegisterTable,
     poll: Duration,
     timeout: Duration,
 }
@@ -148,6 +160,8 @@ impl Table for TriggerTable {
         "Modbus client: the PLC's unit id."
         base: "a register address, counted from 0";
         "Modbus: the first holding register of the station."
+        read_from: "\"holding\" or \"input\"";
+        "Modbus client: the registers in which the PLC sets its signals. CODESYS and WAGO use input registers."
         poll: "a time from 1ms to 1s";
         "Modbus client: time between two reads of the trigger."
         timeout: "a time from 10ms to 60s";
@@ -164,6 +178,7 @@ impl Table for TriggerTable {
             address: None,
             unit: 1,
             base: 0,
+            read_from: RegisterTable::Holding,
             poll: Duration::from_millis(10),
             timeout: Duration::from_secs(1),
         }
@@ -210,12 +225,13 @@ impl TriggerTable {
 /// For a table without a [`TriggerTable::mismatch`], in which only one kind's required keys are set.
 impl From<TriggerTable> for TriggerConfig {
     fn from(table: TriggerTable) -> Self {
-        let TriggerTable { interval, listen, allow, address, unit, base, poll, timeout, .. } = table;
+        let TriggerTable { interval, listen, allow, address, unit, base, read_from, poll, timeout, .. } =
+            table;
         match (interval, listen, address) {
             (Some(interval), ..) => Self::Timer { interval },
             (_, Some(listen), _) => Self::ModbusServer(ModbusServerConfig { listen, allow, base, timeout }),
             (.., Some(address)) => {
-                Self::ModbusClient(ModbusClientConfig { address, unit, base, poll, timeout })
+                Self::ModbusClient(ModbusClientConfig { address, unit, base, read_from, poll, timeout })
             }
             (None, None, None) => Self::Call {},
         }
@@ -231,9 +247,14 @@ impl From<TriggerConfig> for TriggerTable {
             TriggerConfig::ModbusServer(ModbusServerConfig { listen, allow, base, timeout }) => {
                 Self { listen: Some(listen), allow, base, timeout, ..blank }
             }
-            TriggerConfig::ModbusClient(ModbusClientConfig { address, unit, base, poll, timeout }) => {
-                Self { address: Some(address), unit, base, poll, timeout, ..blank }
-            }
+            TriggerConfig::ModbusClient(ModbusClientConfig {
+                address,
+                unit,
+                base,
+                read_from,
+                poll,
+                timeout,
+            }) => Self { address: Some(address), unit, base, read_from, poll, timeout, ..blank },
         }
     }
 }

@@ -32,6 +32,23 @@ pub struct CameraConfig {
     pub timeout: Duration,
     /// Whether an image counts although it equals the one before.
     pub allow_frozen: bool,
+    /// When the camera sends images.
+    pub mode: CameraMode,
+    /// A video device's width and height, such as `1920x1080`; `None` keeps what it has.
+    pub size: Option<String>,
+    /// A video device's pixel format or codec, by ffmpeg's name.
+    pub format: Option<String>,
+    /// A video device's frames per second.
+    pub rate: Option<u32>,
+}
+
+/// When a camera sends images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CameraMode {
+    /// All the time, or whenever it is asked.
+    Continuous,
+    /// Once for each part, on a trigger of its own.
+    PerPart,
 }
 
 /// What is wrong, and what to do about it.
@@ -55,6 +72,10 @@ impl Default for CameraConfig {
             // An RTSP stream begins at its next key frame, which takes up to 3 s.
             timeout: Duration::from_secs(5),
             allow_frozen: false,
+            mode: CameraMode::Continuous,
+            size: None,
+            format: None,
+            rate: None,
         }
     }
 }
@@ -92,6 +113,7 @@ impl CameraConfig {
             Source::Device(_) | Source::Command(..) => None,
         };
         let has_login = self.user.is_some() || self.password_file.is_some();
+        let has_video_mode = self.size.is_some() || self.format.is_some() || self.rate.is_some();
         let (why, remedy) = if !TIMEOUTS.contains(&self.timeout) {
             ("camera_timeout is out of range", "use a time from 100ms to 24h")
         } else if self.ca_file.is_some() && url.is_none_or(|url| url.scheme() != "https") {
@@ -102,6 +124,22 @@ impl CameraConfig {
             ("the camera has two logins", "remove the one in the URL")
         } else if self.user.is_some() != self.password_file.is_some() {
             ("only one of camera_user and camera_password_file is set", "set both")
+        } else if self.mode == CameraMode::PerPart && !matches!(source, Source::Command(..)) {
+            (
+                "camera_mode = \"per-part\" is set without a camera_command",
+                "remove camera_mode, or use a command",
+            )
+        } else if has_video_mode && !matches!(source, Source::Device(_)) {
+            (
+                "camera_size, camera_format and camera_rate are for a video device",
+                "set them in the camera itself",
+            )
+        } else if !self.size.as_deref().is_none_or(is_size) {
+            ("camera_size is no width and height", "write it like \"1920x1080\"")
+        } else if !self.format.as_deref().is_none_or(is_format) {
+            ("camera_format is no name of a format", "use ffmpeg's, such as \"mjpeg\" or \"yuyv422\"")
+        } else if self.rate.is_some_and(|rate| !(1..=1000).contains(&rate)) {
+            ("camera_rate is out of range", "use 1 to 1000 frames per second")
         } else {
             return Ok(source);
         };
@@ -113,6 +151,15 @@ impl fmt::Debug for CameraConfig {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_tuple("CameraConfig").field(&self.description()).finish()
     }
+}
+
+fn is_size(text: &str) -> bool {
+    let is_side = |side: &str| !side.starts_with('+') && side.parse::<u16>().is_ok_and(|side| side > 0);
+    text.split_once('x').is_some_and(|(width, height)| is_side(width) && is_side(height))
+}
+
+fn is_format(text: &str) -> bool {
+    (1..=32).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
 fn parse(text: &str) -> Result<Source<'_>, Problem> {
@@ -170,6 +217,11 @@ mod tests {
             (CameraConfig { ca_file: file.clone(), ..camera("rtsps://cam") }, "camera_ca_file"),
             (CameraConfig { command: vec!["grab".into()], ..camera("http://cam") }, "both"),
             (CameraConfig { timeout: Duration::ZERO, ..camera("http://cam") }, "camera_timeout"),
+            (CameraConfig { mode: CameraMode::PerPart, ..camera("http://cam") }, "camera_mode"),
+            (CameraConfig { rate: Some(30), ..camera("rtsp://cam") }, "for a video device"),
+            (CameraConfig { rate: Some(0), ..camera("/dev/video0") }, "camera_rate"),
+            (CameraConfig { size: Some("hd".into()), ..camera("/dev/video0") }, "camera_size"),
+            (CameraConfig { format: Some("-i".into()), ..camera("/dev/video0") }, "camera_format"),
             (CameraConfig::default(), "no camera"),
         ] {
             assert!(config.problem().unwrap().0.contains(word), "{word}");

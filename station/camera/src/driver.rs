@@ -2,33 +2,30 @@
 
 use std::{
     convert::Infallible,
+    fs,
     sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
-use bytes::Bytes;
 use tokio::{
     runtime,
     sync::{Notify, oneshot},
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep},
 };
 use tracing::{info, warn};
 
 use crate::{
-    CameraConfig, CameraError, Frame, Splitter,
+    CameraConfig, CameraError,
     config::Source,
     feed::{Feed, Reply},
     ffmpeg,
-    pace::Pace,
     program::{self, Program},
-    web,
+    retry::Backoff,
+    rtsp, web,
 };
 
-/// First wait before a restart. It doubles while no image arrives.
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-
-/// Longest wait before a restart: parts pass uninspected meanwhile.
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// Time between two looks at the password file after a rejected login.
+const PASSWORD_POLL: Duration = Duration::from_secs(1);
 
 /// What the handles and the thread share.
 #[derive(Debug)]
@@ -37,6 +34,10 @@ pub(crate) struct Shared {
     feed: Mutex<Feed>,
     /// Wakes a snapshot camera.
     pub(crate) requested: Notify,
+    /// Tells a per-part camera that a trigger got no image.
+    pub(crate) missed: Notify,
+    /// Wakes the reader of a per-part camera's images.
+    pub(crate) delivered: Notify,
 }
 
 impl Shared {
@@ -45,6 +46,8 @@ impl Shared {
             station: station.to_owned(),
             feed: Mutex::new(Feed::new(allow_frozen)),
             requested: Notify::new(),
+            missed: Notify::new(),
+            delivered: Notify::new(),
         }
     }
 
@@ -58,20 +61,12 @@ impl Shared {
         reply
     }
 
-    pub(crate) fn publish(&self, frame: Frame) -> bool {
-        self.update(|feed| feed.publish(frame))
-    }
-
-    pub(crate) fn publish_snapshot(&self, frame: Frame) -> bool {
-        self.update(|feed| feed.publish_snapshot(frame))
-    }
-
     pub(crate) fn fail(&self, error: CameraError) {
         self.update(|feed| feed.fail(error));
     }
 
     /// Logs changes of health only, so that a camera that is off for a night leaves one line.
-    fn update<T>(&self, change: impl FnOnce(&mut Feed) -> T) -> T {
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Feed) -> T) -> T {
         let mut feed = self.feed();
         let before = feed.error().map(CameraError::code);
         let result = change(&mut feed);
@@ -86,12 +81,6 @@ impl Shared {
         }
         result
     }
-}
-
-/// A stream of bytes with images in it.
-pub(crate) trait Chunks {
-    /// The next bytes. The end of the stream is an error.
-    async fn next(&mut self) -> Result<Bytes, CameraError>;
 }
 
 /// Runs until the sender of `stopped` is dropped.
@@ -111,59 +100,41 @@ pub(crate) fn run(config: &CameraConfig, shared: &Shared, stopped: oneshot::Rece
 }
 
 async fn supervise(config: &CameraConfig, shared: &Shared) {
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::default();
     loop {
-        let frames = shared.feed().health().frames;
+        let (frames, written) = (shared.feed().health().frames, password_written(config));
         let Err(error) = read(config, shared).await;
-        shared.fail(error);
         if shared.feed().health().frames > frames {
-            backoff = BACKOFF_MIN;
+            backoff.succeed();
         }
-        sleep(backoff).await;
-        backoff = BACKOFF_MAX.min(backoff * 2);
+        let is_rejected = matches!(error, CameraError::LoginRejected(_));
+        shared.fail(error);
+        if is_rejected {
+            let retry = Instant::now() + backoff.after_rejected_login();
+            while Instant::now() < retry && password_written(config) == written {
+                sleep(PASSWORD_POLL).await;
+            }
+        } else {
+            sleep(backoff.after_failure()).await;
+        }
         shared.feed().restarts += 1;
     }
 }
 
-async fn read(config: &CameraConfig, shared: &Shared) -> Result<Infallible, CameraError> {
-    let program =
-        match config.source().map_err(|(why, remedy)| CameraError::Down(format!("{why}: {remedy}")))? {
-            Source::Web(url) => return web::read(url, config, shared).await,
-            Source::Rtsp(url) => ffmpeg::rtsp(url, config)?,
-            Source::Device(path) => ffmpeg::device(path),
-            Source::Command(name, arguments) => Program::command(name, arguments),
-        };
-    program::read(program, config.timeout, shared).await
+fn password_written(config: &CameraConfig) -> Option<SystemTime> {
+    fs::metadata(config.password_file.as_ref()?).ok()?.modified().ok()
 }
 
-/// Publishes the images of a stream until it ends, or has no usable image for `timeout`.
-pub(crate) async fn drain(
-    chunks: &mut impl Chunks,
-    mut splitter: Splitter,
-    mut pace: Option<Pace>,
-    timeout: Duration,
-    shared: &Shared,
-) -> Result<Infallible, CameraError> {
-    let mut deadline = Instant::now() + timeout;
-    let mut silence = CameraError::Stalled;
-    loop {
-        // A timeout never fires while the source has bytes ready.
-        if Instant::now() >= deadline {
-            return Err(silence);
+async fn read(config: &CameraConfig, shared: &Shared) -> Result<Infallible, CameraError> {
+    match config.source().map_err(|(why, remedy)| CameraError::Down(format!("{why}: {remedy}")))? {
+        Source::Web(url) => web::read(url, config, shared).await,
+        Source::Rtsp(url) => {
+            let Err(error) = program::read(ffmpeg::rtsp(url.clone(), config)?, config, shared).await;
+            Err(rtsp::explain(error, url, config).await)
         }
-        let Ok(chunk) = timeout_at(deadline, chunks.next()).await else { return Err(silence) };
-        let frames = splitter.push(&chunk?, Instant::now().into_std());
-        for frame in frames.map_err(|error| CameraError::Down(error.to_string()))? {
-            if pace.as_mut().is_some_and(|pace| !pace.is_current(frame.arrived)) {
-                // While a stream starts, the earlier error says more.
-                if shared.feed().error().is_none() {
-                    shared.fail(CameraError::Stalled);
-                }
-            } else if !shared.publish(frame) {
-                silence = CameraError::Frozen;
-                continue;
-            }
-            (deadline, silence) = (Instant::now() + timeout, CameraError::Stalled);
+        Source::Device(path) => program::read(ffmpeg::device(path, config)?, config, shared).await,
+        Source::Command(name, arguments) => {
+            program::read(Program::command(name, arguments), config, shared).await
         }
     }
 }

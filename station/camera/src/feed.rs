@@ -1,6 +1,9 @@
 //! Decides which image answers which request, and whether the camera is healthy. Pure state.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
 
 use tokio::sync::oneshot;
 
@@ -8,6 +11,9 @@ use crate::{CameraError, Frame, Health};
 
 /// How long an image repeats before the camera is frozen. A snapshot may repeat until the sensor's next exposure.
 const FROZEN_AFTER: Duration = Duration::from_millis(500);
+
+/// Most images of a per-part camera that wait for the station. It takes each at once, and two are already one too many.
+const PARTS_MAX: usize = 4;
 
 pub(crate) type Reply = oneshot::Receiver<Result<Frame, CameraError>>;
 
@@ -22,8 +28,11 @@ pub(crate) struct Feed {
     last_snapshot: Option<Instant>,
     /// One for each caller that still waits.
     requests: Vec<(Instant, oneshot::Sender<Result<Frame, CameraError>>)>,
+    /// The images of a per-part camera, each of which the station must count.
+    pub(crate) parts: VecDeque<Frame>,
     error: Option<CameraError>,
     frames: u64,
+    dropped: u64,
     pub(crate) restarts: u64,
 }
 
@@ -36,8 +45,10 @@ impl Feed {
             taken_after: None,
             last_snapshot: None,
             requests: Vec::new(),
+            parts: VecDeque::new(),
             error,
             frames: 0,
+            dropped: 0,
             restarts: 0,
         }
     }
@@ -46,6 +57,10 @@ impl Feed {
         let (sender, reply) = oneshot::channel();
         self.requests.retain(|(_, sender)| !sender.is_closed());
         match (&self.error, &self.last) {
+            // A snapshot camera may have recovered since it was last asked.
+            (Some(CameraError::Frozen), _) if self.last_snapshot.is_some() => {
+                self.requests.push((after, sender));
+            }
             (Some(error), _) => drop(sender.send(Err(error.clone()))),
             (None, Some(last)) if self.taken_after >= Some(after) => drop(sender.send(Ok(last.clone()))),
             (None, _) => self.requests.push((after, sender)),
@@ -68,6 +83,29 @@ impl Feed {
         // The camera may have frozen at any time since the snapshot before, so a difference proves no later instant.
         let before = self.last_snapshot.replace(frame.arrived);
         self.accept(if self.allow_frozen { Some(frame.arrived) } else { before }, frame)
+    }
+
+    /// Takes an image of a per-part camera, and returns whether it is usable.
+    pub(crate) fn publish_part(&mut self, frame: Frame) -> bool {
+        let is_usable = self.accept(None, frame.clone());
+        if is_usable && self.parts.len() < PARTS_MAX {
+            self.parts.push_back(frame);
+        }
+        is_usable
+    }
+
+    /// Counts an image that may not show the scene as it is now.
+    pub(crate) fn drop_frame(&mut self, why: CameraError) {
+        self.dropped += 1;
+        // While a stream starts, the earlier error says more.
+        if self.error.is_none() || !matches!(why, CameraError::Starting | CameraError::Stalled) {
+            self.fail(why);
+        }
+    }
+
+    /// Takes a camera for healthy that need not send an image.
+    pub(crate) fn recover(&mut self) {
+        self.error = None;
     }
 
     fn accept(&mut self, taken_after: Option<Instant>, frame: Frame) -> bool {
@@ -100,7 +138,8 @@ impl Feed {
 
     pub(crate) fn health(&self) -> Health {
         let last_frame = self.last.as_ref().map(|frame| frame.arrived);
-        Health { error: self.error.clone(), frames: self.frames, restarts: self.restarts, last_frame }
+        let Self { frames, dropped, restarts, .. } = *self;
+        Health { error: self.error.clone(), frames, dropped, restarts, last_frame }
     }
 }
 
@@ -180,6 +219,23 @@ mod tests {
             }
             assert_eq!(result(&mut reply), expected);
         }
+    }
+
+    #[test]
+    fn request_asks_a_frozen_snapshot_camera_again() {
+        let mut feed = TestFeed::new(false);
+        let snapshot = |feed: &mut TestFeed, bytes: &'static str, ms| {
+            let arrived = feed.1 + Duration::from_millis(ms);
+            feed.0.publish_snapshot(Frame { bytes: bytes.into(), media_type: "image/png", arrived });
+        };
+        snapshot(&mut feed, "a", 600);
+        let mut reply = feed.request(700);
+        snapshot(&mut feed, "a", 700);
+        assert_eq!(result(&mut reply), "frozen");
+        let mut reply = feed.request(800);
+        snapshot(&mut feed, "b", 800);
+        snapshot(&mut feed, "c", 820);
+        assert_eq!(result(&mut reply), "c");
     }
 
     #[test]

@@ -2,19 +2,23 @@
 //!
 //! ```text
 //! web      snapshot or MJPEG ─┐
-//! program  ffmpeg, a command ─┴► split ► pace ► feed ► Camera::frame_after
+//! program  ffmpeg, a command ─┴► drain: split ► pace, video ► feed ► Camera::frame_after, Camera::next_part
 //! ```
 //!
 //! **Invariant:** no image is decoded here, and no error, log line or `Debug` text has a password.
 
 mod config;
+mod drain;
 mod driver;
 mod feed;
 mod ffmpeg;
 mod pace;
 mod program;
+mod retry;
+mod rtsp;
 mod secret;
 mod split;
+mod video;
 mod web;
 
 use std::{
@@ -26,8 +30,10 @@ use std::{
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-pub use config::{CameraConfig, TIMEOUTS};
+pub use config::{CameraConfig, CameraMode, TIMEOUTS};
 use driver::Shared;
+#[doc(hidden)]
+pub use ffmpeg::log::fuzz_log;
 pub use secret::redact;
 pub use split::{SplitError, Splitter};
 
@@ -45,7 +51,7 @@ pub struct Frame {
     pub bytes: Bytes,
     /// `image/jpeg`, `image/png` or `image/bmp`.
     pub media_type: &'static str,
-    /// When its first byte arrived; for a snapshot, when it was requested.
+    /// When its first byte arrived, less the lag of a video. For a snapshot, when it was requested.
     pub arrived: Instant,
 }
 
@@ -58,8 +64,26 @@ pub enum CameraError {
     /// The connection or the program failed.
     #[error("the camera is down: {0}")]
     Down(String),
+    /// The camera rejected the login.
+    #[error(
+        "the camera rejects the login: {0}. So that it does not lock the account, the next attempt waits for minutes, \
+         or until the password file or the settings change"
+    )]
+    LoginRejected(String),
+    /// The video's frames build on one that was lost or damaged.
+    #[error("the camera's video is unusable until its next key frame: {0}")]
+    Damaged(String),
+    /// The video's frames arrive later and later after their timestamps.
+    #[error(
+        "the camera's video lags behind its timestamps: lower its resolution or frame rate, or use a faster machine \
+         or network"
+    )]
+    Lagging,
     /// No image arrives, or those that do may be old.
-    #[error("the camera has stalled: its images stopped or come late; check the camera and its network")]
+    #[error(
+        "the camera has stalled: its images stopped or come late; check the camera, its network, and that a video has \
+         a key frame within camera_timeout"
+    )]
     Stalled,
     /// The same bytes arrive again and again.
     #[error(
@@ -75,6 +99,8 @@ pub struct Health {
     pub error: Option<CameraError>,
     /// Usable images since the start.
     pub frames: u64,
+    /// Images that were dropped because they were damaged, or may have been old.
+    pub dropped: u64,
     /// How often the connection or the program was started again.
     pub restarts: u64,
     /// When the last usable image arrived.
@@ -97,6 +123,8 @@ impl Camera {
 
     /// Waits for the first image that begins to arrive at or after `after`, which may lie in the future. Cancel safe.
     ///
+    /// A per-part camera's images go to [`Self::next_part`], so for it this only ever ends with an error.
+    ///
     /// # Errors
     /// The camera does not deliver now, or stops delivering before that image.
     pub async fn frame_after(&self, after: Instant) -> Result<Frame, CameraError> {
@@ -104,6 +132,21 @@ impl Camera {
             .request(after)
             .await
             .unwrap_or_else(|_| Err(CameraError::Down("it was stopped".to_owned())))
+    }
+
+    /// Waits for the next image of a per-part camera. Cancel safe.
+    pub async fn next_part(&self) -> Frame {
+        loop {
+            if let Some(frame) = self.shared.feed().parts.pop_front() {
+                return frame;
+            }
+            self.shared.delivered.notified().await;
+        }
+    }
+
+    /// Tells a per-part camera that a trigger got no image, by which it notices that its program hangs.
+    pub fn report_missing_image(&self) {
+        self.shared.missed.notify_one();
     }
 
     /// Returns its state now.
@@ -119,7 +162,9 @@ impl CameraError {
     pub fn code(&self) -> &'static str {
         match self {
             Self::Starting => "starting",
-            Self::Down(_) => "down",
+            Self::Down(_) | Self::LoginRejected(_) => "down",
+            Self::Damaged(_) => "damaged",
+            Self::Lagging => "lagging",
             Self::Stalled => "stalled",
             Self::Frozen => "frozen",
         }

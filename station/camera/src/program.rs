@@ -10,10 +10,13 @@ use tokio::{
 };
 
 use crate::{
-    CameraError, Splitter,
-    driver::{Chunks, Shared, drain},
+    CameraConfig, CameraError, CameraMode, Splitter,
+    drain::{self, Chunks},
+    driver::Shared,
+    ffmpeg::log::{Line, Log, without_context},
     pace::Pace,
     redact,
+    video::FrameInfo,
 };
 
 /// Bytes of one read: the size of a pipe on Linux.
@@ -25,6 +28,9 @@ const LINE_BYTES_MAX: u64 = 2048;
 /// Last lines of the standard error that an error quotes. ffmpeg names the cause before the consequence.
 const LINES_MAX: usize = 3;
 
+/// Most frames that ffmpeg's log may be ahead of its images. Its queues and the pipe hold far fewer.
+const INFOS_MAX: usize = 1024;
+
 /// Longest wait for the exit status and the last words of a program that has closed its output.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -35,21 +41,27 @@ pub(crate) struct Program {
     pub(crate) stdin: String,
     /// Texts that are removed from its messages.
     pub(crate) secrets: Vec<String>,
-    /// Whether its images come at a frame rate, and not one for each part.
-    pub(crate) is_steady: bool,
+    /// Whether its images come at a frame rate, and its log describes each.
+    pub(crate) is_ffmpeg: bool,
 }
 
 impl Program {
     pub(crate) fn command(name: &str, arguments: &[String]) -> Self {
         let (name, arguments) = (name.to_owned(), arguments.to_vec());
-        Self { name, arguments, stdin: String::new(), secrets: Vec::new(), is_steady: false }
+        Self { name, arguments, stdin: String::new(), secrets: Vec::new(), is_ffmpeg: false }
+    }
+
+    /// Removes secrets and control characters from a line of its standard error.
+    fn redact(&self, line: &str) -> String {
+        let secrets = self.secrets.iter().filter(|secret| !secret.is_empty());
+        secrets.fold(redact(line), |line, secret| line.replace(secret, "***")).replace(char::is_control, "")
     }
 }
 
 /// Runs a program until it fails, and then kills it.
 pub(crate) async fn read(
     program: Program,
-    stall: Duration,
+    config: &CameraConfig,
     shared: &Shared,
 ) -> Result<Infallible, CameraError> {
     let mut command = Command::new(&program.name);
@@ -70,11 +82,21 @@ pub(crate) async fn read(
         _group: ProcessGroup(child.id()),
         child,
         program: &program,
+        shared,
+        errors: VecDeque::new(),
+        log: Log::default(),
+        infos: VecDeque::new(),
     };
     // A program that has ended already says why below.
     drop(stdin.write_all(program.stdin.as_bytes()).await);
     drop(stdin);
-    drain(&mut running, Splitter::images(), program.is_steady.then(Pace::default), stall, shared).await
+    let pace = program.is_ffmpeg.then(Pace::default);
+    match config.mode {
+        CameraMode::Continuous => {
+            drain::stream(&mut running, Splitter::images(), pace, config.timeout, shared).await
+        }
+        CameraMode::PerPart => drain::per_part(&mut running, config.timeout, shared).await,
+    }
 }
 
 struct Running<'a> {
@@ -84,6 +106,12 @@ struct Running<'a> {
     stdout: ChildStdout,
     stderr: Messages,
     program: &'a Program,
+    shared: &'a Shared,
+    /// The last lines that may explain its end, without secrets.
+    errors: VecDeque<String>,
+    log: Log,
+    /// Of the frames whose images have not been read yet.
+    infos: VecDeque<FrameInfo>,
 }
 
 impl Chunks for Running<'_> {
@@ -95,44 +123,67 @@ impl Chunks for Running<'_> {
                     Ok(1..) => Ok(chunk.freeze()),
                     Ok(0) | Err(_) => Err(CameraError::Down(self.describe_end().await)),
                 },
-                () = self.stderr.read_line(), if self.stderr.is_open => {}
+                line = self.stderr.read_line(), if self.stderr.is_open => self.take_line(line)?,
             }
         }
+    }
+
+    async fn next_info(&mut self) -> Result<Option<FrameInfo>, CameraError> {
+        while self.program.is_ffmpeg && self.infos.is_empty() {
+            if !self.stderr.is_open {
+                return Err(CameraError::Down(self.describe_end().await));
+            }
+            let line = self.stderr.read_line().await;
+            self.take_line(line)?;
+        }
+        Ok(self.infos.pop_front())
     }
 }
 
 impl Running<'_> {
+    fn take_line(&mut self, line: Option<String>) -> Result<(), CameraError> {
+        let (Some(line), program) = (line, self.program) else { return Ok(()) };
+        let line = if program.is_ffmpeg {
+            self.log.read(&line, |text| program.redact(text))
+        } else {
+            Line::Error(without_context(&line))
+        };
+        match line {
+            Line::Frame(info) if self.infos.len() < INFOS_MAX => self.infos.push_back(info),
+            Line::Frame(_) => {
+                return Err(CameraError::Down("ffmpeg decodes frames, but writes none".to_owned()));
+            }
+            Line::Fatal(why) => return Err(CameraError::Down(why)),
+            Line::Error(text) => {
+                if self.errors.len() == LINES_MAX {
+                    self.errors.pop_front();
+                }
+                self.errors.push_back(program.redact(text));
+            }
+            Line::Other => {}
+        }
+        // Newer H.265 decoders pass on no frame that lacks its reference, so none may come to say it.
+        if let Some(cause) = self.log.pending_fault() {
+            self.shared.fail(CameraError::Damaged(cause.to_owned()));
+        }
+        Ok(())
+    }
+
     async fn describe_end(&mut self) -> String {
         let exit = timeout(EXIT_TIMEOUT, async {
             while self.stderr.is_open {
-                self.stderr.read_line().await;
+                let line = self.stderr.read_line().await;
+                // It has failed already.
+                drop(self.take_line(line));
             }
             self.child.wait().await
         });
-        let mut text = match exit.await {
+        let end = match exit.await {
             Ok(Ok(status)) => format!("{} ended ({status})", self.program.name),
             Ok(Err(_)) | Err(_) => format!("{} closed its output", self.program.name),
         };
-        let secrets = self.program.secrets.iter().filter(|secret| !secret.is_empty());
-        for line in &self.stderr.lines {
-            let line = secrets
-                .clone()
-                .fold(redact(without_context(line)), |line, secret| line.replace(secret, "***"));
-            text.push_str(": ");
-            text.extend(line.chars().filter(|character| !character.is_control()));
-        }
-        text
+        self.errors.iter().fold(end, |text, line| format!("{text}: {line}"))
     }
-}
-
-/// Removes ffmpeg's prefixes like `[tcp @ 0x5612]`, whose address would make one problem look new at each restart.
-fn without_context(mut line: &str) -> &str {
-    while let Some((_, rest)) =
-        line.split_once("] ").filter(|(head, _)| head.starts_with('[') && head.contains(" @ 0x"))
-    {
-        line = rest;
-    }
-    line
 }
 
 /// The standard error. It is always read, since a full pipe would stop the program.
@@ -141,30 +192,25 @@ struct Messages {
     line: Vec<u8>,
     /// Whether the line is too long. It is dropped whole, because a part of a URL cannot be redacted.
     is_too_long: bool,
-    lines: VecDeque<String>,
     is_open: bool,
 }
 
 impl Messages {
     fn new(pipe: ChildStderr) -> Self {
         let pipe = BufReader::new(pipe);
-        Self { pipe, line: Vec::new(), is_too_long: false, lines: VecDeque::new(), is_open: true }
+        Self { pipe, line: Vec::new(), is_too_long: false, is_open: true }
     }
 
-    /// Cancel safe.
-    async fn read_line(&mut self) {
+    /// `None` for an empty line, or a part of one that is too long. Cancel safe.
+    async fn read_line(&mut self) -> Option<String> {
         let room = (LINE_BYTES_MAX + 1).saturating_sub(self.line.len() as u64).max(1);
         let read = (&mut self.pipe).take(room).read_until(b'\n', &mut self.line).await;
         self.is_open = matches!(read, Ok(1..));
         let bytes = std::mem::take(&mut self.line);
         let is_cut = bytes.len() as u64 > LINE_BYTES_MAX && !bytes.ends_with(b"\n");
         let is_rest = std::mem::replace(&mut self.is_too_long, is_cut);
-        if !is_cut && !is_rest && !bytes.trim_ascii().is_empty() {
-            if self.lines.len() == LINES_MAX {
-                self.lines.pop_front();
-            }
-            self.lines.push_back(String::from_utf8_lossy(bytes.trim_ascii()).into_owned());
-        }
+        let line = bytes.trim_ascii();
+        (!is_cut && !is_rest && !line.is_empty()).then(|| String::from_utf8_lossy(line).into_owned())
     }
 }
 
@@ -191,7 +237,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::{Camera, CameraConfig};
+    use crate::Camera;
 
     fn start(command: &[&str]) -> Camera {
         let command = command.iter().copied().map(str::to_owned).collect();

@@ -29,6 +29,13 @@ pub fn redact(text: &str) -> String {
     }
 }
 
+/// Whether the camera gets anything that it could count as a failed login.
+pub(crate) fn has_credentials(url: &Url, config: &CameraConfig) -> bool {
+    let text = url.as_str().to_ascii_lowercase();
+    let has_mark = SECRET_MARKS[1..].iter().any(|mark| text.contains(mark));
+    config.user.is_some() || !url.username().is_empty() || url.password().is_some() || has_mark
+}
+
 pub(crate) struct Login {
     pub(crate) user: String,
     pub(crate) password: String,

@@ -4,15 +4,19 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use http_auth::{PasswordClient, PasswordParams};
+use http_auth::{
+    PasswordClient, PasswordParams,
+    digest::{Algorithm, Qop},
+};
 use lineside_http::{ClientOptions, RequestBody, SendError, ServiceClient, ServiceResponse, Url};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{
     CameraConfig, CameraError, Frame, Splitter,
-    driver::{Chunks, Shared, drain},
+    drain::{self, Chunks},
+    driver::Shared,
     pace::Pace,
-    secret::Login,
+    secret::{Login, has_credentials},
 };
 
 /// Time between snapshots that nobody waits for. They keep the connection, the login and the health current.
@@ -27,18 +31,23 @@ pub(crate) async fn read(
     config: &CameraConfig,
     shared: &Shared,
 ) -> Result<Infallible, CameraError> {
+    let has_credentials = has_credentials(&url, config);
     let login = Login::take(&mut url, config)?;
-    let options = ClientOptions { ca_file: config.ca_file.as_deref(), proxy: None };
-    let client = ServiceClient::new(options, url.scheme() == "https").map_err(CameraError::Down)?;
-    let mut session = Session { client, url, login, challenge: None };
+    let client = match &config.ca_file {
+        Some(file) => ServiceClient::for_device(file),
+        None => ServiceClient::new(ClientOptions::default(), url.scheme() == "https"),
+    };
+    let client = client.map_err(CameraError::Down)?;
+    let mut session = Session { client, url, login, has_credentials, challenge: None };
     loop {
         match timeout(config.timeout, session.fetch()).await.map_err(|_| CameraError::Stalled)?? {
             Content::Stream(mut response) => {
                 let pace = Some(Pace::default());
-                return drain(&mut response, Splitter::multipart(), pace, config.timeout, shared).await;
+                return drain::stream(&mut response, Splitter::multipart(), pace, config.timeout, shared)
+                    .await;
             }
             Content::Snapshot(frame) => {
-                if !shared.publish_snapshot(frame) {
+                if !shared.update(|feed| feed.publish_snapshot(frame)) {
                     sleep(REPEAT_INTERVAL).await;
                 }
             }
@@ -72,6 +81,8 @@ struct Session {
     client: ServiceClient,
     url: Url,
     login: Option<Login>,
+    /// Whether there is a login, or may be one in the URL's query.
+    has_credentials: bool,
     /// The camera's last challenge. No password is sent before one, since Basic would reveal it to a Digest camera's network.
     challenge: Option<PasswordClient>,
 }
@@ -85,13 +96,16 @@ impl Session {
             self.challenge = Some(challenge(&response.take_headers())?);
             response = self.get().await?;
         }
-        let remedy = match response.status() {
-            StatusCode::OK => None,
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Some("check camera_user and the password"),
-            _ => Some("check the URL"),
-        };
-        if let Some(remedy) = remedy {
-            return Err(CameraError::Down(format!("it responds with {}; {remedy}", response.status())));
+        let failure = |remedy: &str| format!("it responds with {}; {remedy}", response.status());
+        match response.status() {
+            StatusCode::OK => {}
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if self.has_credentials => {
+                return Err(CameraError::LoginRejected(failure("check camera_user and the password")));
+            }
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                return Err(down(&failure("set camera_user and camera_password_file")));
+            }
+            _ => return Err(down(&failure("check the URL"))),
         }
         let headers = response.take_headers();
         let media_type = headers.get(header::CONTENT_TYPE).map(|value| value.as_bytes().to_ascii_lowercase());
@@ -114,7 +128,8 @@ impl Session {
         if let (Some(Login { user, password }), Some(challenge)) = (&self.login, &mut self.challenge) {
             let query = self.url.query().map(|query| format!("?{query}")).unwrap_or_default();
             let uri = &format!("{}{query}", self.url.path());
-            let request = PasswordParams { username: user, password, uri, method: "GET", body: Some(&[]) };
+            let body = body_hash(challenge).map(str::as_bytes);
+            let request = PasswordParams { username: user, password, uri, method: "GET", body };
             // The library's error would quote the request.
             let value = challenge.respond(&request).ok().and_then(|value| HeaderValue::try_from(value).ok());
             let mut value =
@@ -151,8 +166,24 @@ fn challenge(headers: &HeaderMap) -> Result<PasswordClient, CameraError> {
     client.map_err(|_| down("it asks for neither Basic nor Digest authentication; turn one of them on"))
 }
 
+/// What `http-auth` must get as the body of a request that has none. With any body it chooses `auth-int`, and puts the
+/// body itself where RFC 7616, 3.4.3 demands its hash.
+fn body_hash(client: &PasswordClient) -> Option<&'static str> {
+    let PasswordClient::Digest(digest) = client else { return None };
+    match digest.algorithm() {
+        _ if digest.qop() & Qop::Auth => None,
+        Algorithm::Md5 => Some("d41d8cd98f00b204e9800998ecf8427e"),
+        Algorithm::Sha256 => Some("e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"),
+        Algorithm::Sha512Trunc256 => Some("c672b8d1ef56ed28ab87c3622c5114069bdd3ad7b8f9737498d0c01ecef0967a"),
+        _ => None,
+    }
+}
+
 fn send_error(error: SendError) -> CameraError {
     match error {
+        SendError::Connect(why) if why.contains("certificate") => down(&format!(
+            "cannot connect: {why}; save its certificate, or that of its CA, as camera_ca_file"
+        )),
         SendError::Connect(why) => down(&format!("cannot connect: {why}")),
         SendError::LinkDown => down("it no longer acknowledges packets"),
         SendError::Broken(why) => down(&format!("the connection broke: {why}")),

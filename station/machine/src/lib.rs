@@ -10,6 +10,7 @@
 
 mod machine;
 mod outcome;
+mod pairing;
 mod signals;
 #[cfg(test)]
 mod tests;

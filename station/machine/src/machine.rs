@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{ErrorCode, Finding, Outcome, PlcSignals, StationSignals};
+use crate::{ErrorCode, Finding, Outcome, PlcSignals, StationSignals, pairing::Pairing};
 
 /// How often the heartbeat rises.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -17,6 +17,8 @@ pub struct Timing {
     pub camera_delay: Duration,
     /// An inspection that has no verdict by then is an error.
     pub deadline: Duration,
+    /// Whether the camera sends one image for each part, as [`Input::PartImage`].
+    pub is_per_part: bool,
 }
 
 /// What happens to a station.
@@ -36,6 +38,11 @@ pub enum Input {
     Image {
         /// The inspection.
         number: u64,
+        /// When the image arrived from the camera.
+        arrived: Instant,
+    },
+    /// A per-part camera delivered an image, whether or not an inspection waits for one.
+    PartImage {
         /// When the image arrived from the camera.
         arrived: Instant,
     },
@@ -147,6 +154,7 @@ pub struct Machine {
     timing: Timing,
     plc: PlcSignals,
     running: Option<Running>,
+    pairing: Option<Pairing>,
     /// The result that the PLC can read.
     result: Option<Finished>,
     counts: Counts,
@@ -171,6 +179,7 @@ impl Machine {
             timing,
             plc: PlcSignals::default(),
             running: None,
+            pairing: timing.is_per_part.then(|| Pairing::new(timing.deadline)),
             result: None,
             counts: Counts::default(),
             heartbeat: 0,
@@ -190,9 +199,13 @@ impl Machine {
             Input::PlcReconnected => self.plc.trigger = None,
             Input::PlcLost => self.lose_plc(now),
             Input::Undelivered => self.withdraw(ErrorCode::Deadline),
-            Input::Trigger if self.running.is_some() => self.counts.missed += 1,
+            Input::Trigger if self.running.is_some() => {
+                self.counts.missed += 1;
+                self.miss_image(now);
+            }
             Input::Trigger => self.start(None, now),
             Input::Image { number, arrived } => self.take_image(number, arrived, now),
+            Input::PartImage { arrived } => self.take_part_image(arrived, now),
             Input::Prediction { number, finding } => {
                 if self.is_running(number) && self.state() == State::Inferring {
                     self.finish(finding.outcome(), finding.score, now);
@@ -300,6 +313,9 @@ impl Machine {
 
     fn start(&mut self, part: Option<u16>, now: Instant) {
         let number = self.begin(part, now);
+        if self.pairing.as_mut().is_some_and(|pairing| !pairing.trigger(now)) {
+            return self.fail(ErrorCode::UnpairedImage, now);
+        }
         self.outputs.push(Output::Acquire { number, part, not_before: now + self.timing.camera_delay });
     }
 
@@ -323,6 +339,27 @@ impl Machine {
         self.outputs.push(Output::Infer { number, deadline: running.triggered + self.timing.deadline });
     }
 
+    fn take_part_image(&mut self, arrived: Instant, now: Instant) {
+        let Some(pairing) = &mut self.pairing else { return };
+        if let Some(Running { number, triggered, image_wait: None, .. }) = self.running
+            && triggered + self.timing.camera_delay <= arrived
+            && pairing.pair(triggered, arrived)
+        {
+            return self.take_image(number, arrived, now);
+        }
+        // Also an inspection that has its image: either of the two may be this part's.
+        self.fail(ErrorCode::UnpairedImage, now);
+        if let Some(pairing) = &mut self.pairing {
+            pairing.extra_image(now);
+        }
+    }
+
+    fn miss_image(&mut self, triggered: Instant) {
+        if let Some(pairing) = &mut self.pairing {
+            pairing.missing_image(triggered);
+        }
+    }
+
     fn is_running(&self, number: u64) -> bool {
         self.running.is_some_and(|running| running.number == number)
     }
@@ -333,6 +370,9 @@ impl Machine {
 
     fn finish(&mut self, outcome: Outcome, score: Option<f64>, now: Instant) {
         let Some(Running { number, part, triggered, image_wait }) = self.running.take() else { return };
+        if image_wait.is_none() {
+            self.miss_image(triggered);
+        }
         match outcome {
             Outcome::Ok => self.counts.ok += 1,
             Outcome::Nok => self.counts.nok += 1,

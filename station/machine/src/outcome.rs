@@ -71,11 +71,17 @@ pub enum ErrorCode {
     PlcLost = 13,
     /// The station stopped during the inspection.
     Stopped = 14,
+    /// The video's frames build on one that was lost or damaged.
+    DamagedImage = 15,
+    /// The images of a per-part camera are out of step with the triggers.
+    UnpairedImage = 16,
+    /// The model passes the part, but the image is outside the limits of its image check.
+    ImageCheck = 17,
 }
 
 impl ErrorCode {
     /// Every code, in the order of the numbers.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 17] = [
         Self::CameraDown,
         Self::NoImage,
         Self::FrozenImage,
@@ -90,6 +96,9 @@ impl ErrorCode {
         Self::MissedTrigger,
         Self::PlcLost,
         Self::Stopped,
+        Self::DamagedImage,
+        Self::UnpairedImage,
+        Self::ImageCheck,
     ];
 
     /// The value that a PLC reads.
@@ -123,6 +132,13 @@ impl ErrorCode {
             Self::MissedTrigger => ("missed_trigger", "the PLC triggered while an inspection was running"),
             Self::PlcLost => ("plc_lost", "the connection to the PLC broke during the handshake"),
             Self::Stopped => ("stopped", "the station stopped during the inspection"),
+            Self::DamagedImage => ("damaged_image", "the camera's video is damaged"),
+            Self::UnpairedImage => (
+                "unpaired_image",
+                "an image came without a trigger, or a trigger without an image, so parts are errors until both pause: \
+                 each image must arrive after its trigger and before the `deadline`",
+            ),
+            Self::ImageCheck => ("image_check", "the image check failed"),
         }
     }
 }

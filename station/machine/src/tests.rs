@@ -1,3 +1,5 @@
+mod per_part;
+
 use std::time::{Duration, Instant};
 
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
@@ -20,7 +22,7 @@ impl TestStation {
     fn new() -> Self {
         #[expect(clippy::disallowed_methods, reason = "any start will do")]
         let now = Instant::now();
-        let timing = Timing { camera_delay: ms(DELAY_MS), deadline: ms(DEADLINE_MS) };
+        let timing = Timing { camera_delay: ms(DELAY_MS), deadline: ms(DEADLINE_MS), is_per_part: false };
         Self { machine: Machine::new(timing, now), now }
     }
 

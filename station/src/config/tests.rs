@@ -18,8 +18,14 @@ fn server(listen: &str, allow: &[&str]) -> StationConfig {
 }
 
 fn client(address: &str, base: u16) -> StationConfig {
-    let client =
-        ModbusClientConfig { address: address.to_owned(), unit: 1, base, poll: MILLISECOND, timeout: MINUTE };
+    let client = ModbusClientConfig {
+        address: address.to_owned(),
+        unit: 1,
+        base,
+        read_from: RegisterTable::Holding,
+        poll: MILLISECOND,
+        timeout: MINUTE,
+    };
     station(TriggerConfig::ModbusClient(client))
 }
 

@@ -49,10 +49,21 @@ pub struct ModbusClientConfig {
     pub unit: u8,
     /// The address of the map's first register, from 0.
     pub base: u16,
+    /// Where the PLC's program sets trigger, acknowledge and part number.
+    pub read_from: RegisterTable,
     /// The time between two reads of the trigger, which adds to the time that the PLC waits.
     pub poll: Duration,
     /// Longest time to connect, and for one response.
     pub timeout: Duration,
+}
+
+/// One of a Modbus server's two tables of registers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RegisterTable {
+    /// Read with function 3.
+    Holding,
+    /// Read with function 4.
+    Input,
 }
 
 impl TriggerConfig {

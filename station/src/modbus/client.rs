@@ -17,16 +17,26 @@ use super::{
     Link,
     registers::{self, PLC_REGISTERS, STATION_OFFSET},
 };
-use crate::{config::ModbusClientConfig, driver};
+use crate::{
+    config::{ModbusClientConfig, RegisterTable},
+    driver,
+};
 
 /// The pause before the next connection.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(250);
+
+const ONE_CONNECTION: &str = ". If another station or client is connected to it: a Siemens MB_SERVER takes one \
+                              connection, so give each its own instance and port";
 
 /// Exchanges signals with the PLC until the station stops.
 pub(crate) async fn poll_plc(config: ModbusClientConfig, mut link: Link) {
     // Any error closes the connection: after a timeout, the late response would meet the next request.
     while let Err(error) = exchange(&config, &mut link).await {
-        link.report(format!("the PLC at {} {error}", config.address));
+        // Such a PLC refuses a second connection, closes it, or leaves it without a response.
+        let may_be_taken = !link.status.borrow().connected
+            && matches!(error, PlcError::Connect(_) | PlcError::Timeout(_) | PlcError::Connection(_));
+        let hint = if may_be_taken { ONE_CONNECTION } else { "" };
+        link.report(format!("the PLC at {} {error}{hint}", config.address));
         if link.apply(Input::PlcLost).await.is_none() {
             return;
         }
@@ -46,7 +56,9 @@ enum PlcError {
     Timeout(Duration),
     #[error("was lost: {0}")]
     Connection(tokio_modbus::Error),
-    #[error("rejects the registers from {address}: {exception}; check `trigger.base` and `trigger.unit`")]
+    #[error(
+        "rejects the registers from {address}: {exception}; check `trigger.base`, `trigger.unit` and `trigger.read_from`"
+    )]
     Exception { address: u16, exception: tokio_modbus::ExceptionCode },
     #[error("sent a response that does not match the request")]
     Mismatch,
@@ -110,8 +122,12 @@ impl<'a> Plc<'a> {
 
     async fn read(&mut self) -> Result<PlcSignals, PlcError> {
         let address = self.config.base;
-        match self.call(address, Request::ReadHoldingRegisters(address, PLC_REGISTERS)).await? {
-            Response::ReadHoldingRegisters(values) => {
+        let request = match self.config.read_from {
+            RegisterTable::Holding => Request::ReadHoldingRegisters(address, PLC_REGISTERS),
+            RegisterTable::Input => Request::ReadInputRegisters(address, PLC_REGISTERS),
+        };
+        match self.call(address, request).await? {
+            Response::ReadHoldingRegisters(values) | Response::ReadInputRegisters(values) => {
                 values.try_into().map(registers::decode).map_err(|_| PlcError::Mismatch)
             }
             _ => Err(PlcError::Mismatch),

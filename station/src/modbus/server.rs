@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -31,6 +32,12 @@ const CONNECTIONS_MAX: usize = 8;
 
 /// The pause after a failure to listen or to accept.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Silence before the first TCP keepalive probe, and between two of them. A PLC may send nothing while no part comes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
+
+/// Time after which a PLC that acknowledges neither a probe nor a response is dead.
+const DEAD_AFTER: Duration = Duration::from_secs(20);
 
 /// Serves until it is dropped.
 pub(crate) async fn serve_plc(config: ModbusServerConfig, link: Link) {
@@ -62,10 +69,23 @@ async fn listen(address: SocketAddr, link: &Link) -> TcpListener {
                 link.status.send_modify(|status| (status.address, status.error) = (address, None));
                 return listener;
             }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => link.report(format!(
+                "cannot listen on {address}: {error}; a port below 1024 needs the capability CAP_NET_BIND_SERVICE, \
+                 which the drop-in station.conf gives the systemd service. Or use a port such as 5020"
+            )),
             Err(error) => link.report(format!("cannot listen on {address}: {error}; check `trigger.listen`")),
         }
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+fn detect_dead_peer(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(DEAD_AFTER))?;
+    let probes = DEAD_AFTER.div_duration_f32(KEEPALIVE_INTERVAL) as u32 - 1;
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
+    socket.set_tcp_keepalive(&keepalive.with_retries(probes))
 }
 
 struct Server {
@@ -124,6 +144,7 @@ impl Server {
         activity: &watch::Sender<Instant>,
     ) -> io::Result<()> {
         stream.set_nodelay(true)?;
+        detect_dead_peer(&stream)?;
         self.notice_reconnection(peer).await;
         let (mut header, mut body) = ([0; HEADER_BYTES], [0; BODY_BYTES_MAX]);
         loop {

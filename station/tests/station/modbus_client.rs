@@ -8,7 +8,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use lineside_station::{ErrorCode, ModbusClientConfig, Outcome, TriggerConfig};
+use lineside_station::{ErrorCode, ModbusClientConfig, Outcome, RegisterTable, TriggerConfig};
 
 use crate::harness::{PASS, PATIENCE, TestStation, eventually};
 
@@ -31,6 +31,7 @@ async fn start(deadline: Duration, timeout: Duration) -> (TestStation, Plc) {
         address,
         unit: UNIT,
         base: BASE.into(),
+        read_from: RegisterTable::Holding,
         poll: Duration::from_millis(2),
         timeout,
     };

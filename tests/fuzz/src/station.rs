@@ -9,8 +9,9 @@ pub fn modbus(bytes: &[u8]) {
     lineside_station::fuzz_requests(bytes);
 }
 
-/// A camera's stream of images. The first byte chooses the size of the chunks in which the rest arrives.
+/// A camera's stream of images, or ffmpeg's log. The first byte chooses the size of the chunks in which the rest arrives.
 pub fn camera(bytes: &[u8]) {
+    lineside_station_camera::fuzz_log(bytes);
     let Some((&size, stream)) = bytes.split_first() else { return };
     #[allow(clippy::disallowed_methods, reason = "the splitter only hands the time back")]
     let now = Instant::now();

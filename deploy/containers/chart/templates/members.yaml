@@ -1,5 +1,9 @@
 {{- $tlsOnly := regexMatch `(?m)^[^#\n]*\btls_only\s*=\s*true` .Values.settings }}
 {{- $scheme := default (ternary "HTTPS" "HTTP" $tlsOnly) .Values.probeScheme }}
+{{- $capabilities := list }}
+{{- range .Values.modbusPorts }}
+{{- if lt (int .) 1024 }}{{ $capabilities = list "NET_BIND_SERVICE" }}{{ end }}
+{{- end }}
 {{- /* The CA host has a DaemonSet of its own: no other member may create a cluster when it lacks an identity. */}}
 {{- range $component := ternary (list "member") (list "ca-host" "member") (empty .Values.caHost) }}
 {{- with $ }}
@@ -73,6 +77,9 @@ spec:
           ports:
             - { name: http, containerPort: {{ .Values.httpPort }} }
             - { name: members, containerPort: 7443, protocol: UDP }
+            {{- range .Values.modbusPorts }}
+            - { name: modbus-{{ . }}, containerPort: {{ . }} }
+            {{- end }}
           # Ten minutes to join and to load models.
           startupProbe:
             httpGet: { path: /livez, port: http, scheme: {{ $scheme }} }
@@ -89,7 +96,7 @@ spec:
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
-            capabilities: { drop: [ALL] }
+            capabilities: { drop: [ALL], add: {{ toJson $capabilities }} }
           volumeMounts:
             - { name: data, mountPath: /var/lib/lineside }
             - { name: tmp, mountPath: /tmp }
