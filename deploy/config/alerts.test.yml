@@ -196,6 +196,7 @@ tests:
       - { series: 'lineside_quality_warning{instance="b", model="weld", kind="nok_rise"}', values: 0x20 }
       - { series: 'lineside_quality_warning{model="seam", station="belt", kind="nok_fall"}', values: 0 0 1x3 0x10 }
       - { series: 'lineside_quality_warning{model="weld", station="press", kind="silent"}', values: 0 0 1x3 0x10 }
+      - { series: 'lineside_quality_warning{model="weld", station="press", kind="image_drift"}', values: 0 0 1x3 0x10 }
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 1m
@@ -205,6 +206,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="LinesideNokShareJumped", model="weld"}', value: 1 }
           - { labels: '{alertname="LinesideNoNokParts", model="seam", station="belt"}', value: 1 }
+          - { labels: '{alertname="LinesideImagesDrift", model="weld", station="press"}', value: 1 }
           - { labels: '{alertname="LinesideStationSilent", model="weld", station="press"}', value: 1 }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 7m

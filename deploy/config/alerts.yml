@@ -159,6 +159,13 @@ groups:
           summary: "{{ $labels.station }} was busy and gets no more parts"
           description: "Check the line and the trigger. Mute this alert outside the shifts."
 
+      - alert: LinesideImagesDrift
+        expr: max by (model, station) (lineside_quality_warning{kind="image_drift"}) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "The images of {{ or $labels.station $labels.model }} are near a limit of their check"
+          description: "Check the light and the lens. Which limit: lineside status"
+
       # Every problem of `lineside status`, also one that has no rule of its own.
       - alert: LinesideDegraded
         expr: max(lineside_degraded) == 1

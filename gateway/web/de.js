@@ -78,7 +78,7 @@ export default {
   lastNok: "Letzte NOK-Teile",
   noNok: "Kein NOK-Teil in dieser Schicht aufgezeichnet",
   showParts: "Alle Teile",
-  warnings: { nok_rise: "NOK-Anteil sprunghaft gestiegen", nok_fall: "keine NOK-Teile mehr", silent: "keine Teile mehr" },
+  warnings: { nok_rise: "NOK-Anteil sprunghaft gestiegen", nok_fall: "keine NOK-Teile mehr", silent: "keine Teile mehr", image_drift: "Bilder nahe an einem Grenzwert" },
   copy: "Kopieren",
   copied: "Kopiert",
   fullScreen: "Vollbild",

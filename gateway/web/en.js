@@ -95,7 +95,7 @@ const en = {
   lastNok: "Latest NOK parts",
   noNok: "No NOK part recorded in this shift",
   showParts: "All parts",
-  warnings: byName({ nok_rise: "NOK share has jumped", nok_fall: "no NOK parts any more", silent: "no parts any more" }),
+  warnings: byName({ nok_rise: "NOK share has jumped", nok_fall: "no NOK parts any more", silent: "no parts any more", image_drift: "images near a limit" }),
   copy: "Copy",
   copied: "Copied",
   fullScreen: "Full screen",

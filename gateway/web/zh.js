@@ -74,7 +74,7 @@ export default {
   lastNok: "最近的 NOK 零件",
   noNok: "本班次没有记录到 NOK 零件",
   showParts: "全部零件",
-  warnings: { nok_rise: "NOK 比例骤升", nok_fall: "不再出现 NOK 零件", silent: "不再有零件" },
+  warnings: { nok_rise: "NOK 比例骤升", nok_fall: "不再出现 NOK 零件", silent: "不再有零件", image_drift: "图像接近限值" },
   copy: "复制",
   copied: "已复制",
   fullScreen: "全屏",

@@ -9,7 +9,8 @@ use lineside_gateway::{
 };
 use lineside_records_quality::{Part, Quality, Verdict, Warning};
 use lineside_station::{Inspection, Outcome};
-use lineside_wire::{Diagnostic, ModelVersion, Severity};
+use lineside_wire::{Diagnostic, ModelVersion, Severity, image_check::Cause};
+use serde::Deserialize as _;
 use tokio::time::Instant;
 
 /// Counts the predictions of a gateway from now on. Stations count their own, as their PLC was told them.
@@ -28,7 +29,12 @@ impl PredictionObserver for RequestObserver {
             observe::Verdict::Unsure => Verdict::Unsure,
             observe::Verdict::Error => Verdict::Error,
         };
-        let part = Part { version: prediction.version, verdict, score: prediction.score };
+        let part = Part {
+            version: prediction.version,
+            verdict,
+            score: prediction.score,
+            near_limit: prediction.near_limit,
+        };
         self.0.observe(prediction.model.as_str(), part, Instant::now());
     }
 }
@@ -41,7 +47,12 @@ pub(crate) fn part(inspection: &Inspection) -> Part {
         Outcome::Error(_) => Verdict::Error,
     };
     let version = inspection.model_version.as_ref().and_then(|version| version.parse().ok());
-    Part { version: version.map(ModelVersion), verdict, score: inspection.score }
+    let near = inspection
+        .prediction
+        .as_ref()
+        .and_then(|json| Cause::deserialize(&json["image_check"]["cause"]).ok());
+    let near_limit = near.or_else(|| Cause::of_message(&inspection.error.as_ref()?.message));
+    Part { version: version.map(ModelVersion), verdict, score: inspection.score, near_limit }
 }
 
 /// Bad parts are no fault of the cluster, which stays healthy.

@@ -53,6 +53,13 @@ labels = {json.dumps(parts.CLASSES)}
 
 [predict.verdict]
 ok = ["ok"]
+
+# From `lineside models limits`, with 1,000 good parts.
+[predict.image_check]
+min_brightness = 97.3
+max_brightness = 204.0
+min_contrast = 1.6
+min_sharpness = 3.5
 """,
     COLOR: f"""\
 # color says which of three colours a picture has most of. A line that makes green parts wants green.

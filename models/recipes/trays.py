@@ -56,6 +56,13 @@ labels = ["part"]
 threshold = {THRESHOLD}
 nms = 0.45
 max_boxes = 200
+
+# From `lineside models limits`, with 100 good trays.
+[predict.image_check]
+min_brightness = 71.7
+max_brightness = 115.0
+min_contrast = 34.2
+min_sharpness = 18.2
 """,
     PIPELINE: f"""\
 # tray-inspection is a pipeline. A tray passes with exactly {COUNT} parts, all without a defect.

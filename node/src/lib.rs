@@ -110,7 +110,7 @@ pub use lineside_node_repository::{
     received_path, received_steps,
 };
 pub use lineside_node_runtime::{library as runtime, threads::yield_to_the_network};
-pub use lineside_node_tasks::sample_settings;
+pub use lineside_node_tasks::{measure_image, sample_settings};
 pub use loader::{Capabilities, is_by_order};
 pub use node::{Node, NodeConfig, NodeError};
 pub use reload::ModelControl;

@@ -22,7 +22,9 @@ class Line(Member):
             shutil.copytree(models / "surface-defects", models / copy)
         # A detector for which every box is a defect, and whose classes YAML would read as a boolean.
         settings = shutil.copytree(models / "part-finder", models / "spots") / "model.toml"
-        settings.write_text(settings.read_text().replace('["part"]', '["no"]') + "[predict.verdict]\nok = []\n")
+        # An empty tray is a good part for it, which the image check would reject.
+        unchecked = settings.read_text().partition("[predict.image_check]")[0]
+        settings.write_text(unchecked.replace('["part"]', '["no"]') + "[predict.verdict]\nok = []\n")
         self.recorded = [*COPIES, "spots", "tray-inspection"]
         config = home / f"{name}.toml"
         config.write_text(f"[records]\nmodels = {json.dumps(self.recorded)}\nok_image_share = {ok_image_share}\n")

@@ -36,7 +36,7 @@ struct Row {
 }
 
 /// What only the gateway says, about requests that no node has seen.
-const OF_THE_GATEWAY: [(&str, u16, &str, &str); 22] = [
+const OF_THE_GATEWAY: [(&str, u16, &str, &str); 23] = [
     (
         "UNAUTHENTICATED",
         401,
@@ -67,6 +67,12 @@ const OF_THE_GATEWAY: [(&str, u16, &str, &str); 22] = [
     ("CHANGE_FAILED", 400, "a load or unload failed", "see `nodes` in the response"),
     ("NOT_READY", 503, "a health check failed", "`lineside status` shows what is missing"),
     ("RECORD_NOT_FOUND", 404, "unknown record, or it has no image", "search again: old records are deleted"),
+    (
+        "IMAGE_CHECK_FAILED",
+        400,
+        "the model passes the part, but the image is too dark, too bright, blank or out of focus",
+        "treat the part as not OK; check the light and the lens",
+    ),
     ("STATION_NOT_FOUND", 404, "unknown station", "`lineside stations` lists the stations"),
     (
         "TRIGGER_REJECTED",

@@ -5,6 +5,7 @@ mod check;
 mod compare;
 mod copies;
 mod hub;
+mod limits;
 mod list;
 mod pull;
 mod push;
@@ -54,6 +55,8 @@ enum Action {
     Pull(pull::PullArgs),
     /// Replay recorded images through a candidate, and show which verdicts would change
     Compare(Box<compare::CompareArgs>),
+    /// Find the limits of an image check from images of good parts
+    Limits(Box<limits::LimitsArgs>),
     /// Serve the previous version of a model again; nothing is deleted
     Rollback(versions::RollbackArgs),
     /// Show the versions of a model, and who changed what
@@ -92,6 +95,7 @@ impl ModelsArgs {
             Some(Action::Sign(args)) => args.run(),
             Some(Action::Pull(args)) => args.run(),
             Some(Action::Compare(args)) => args.run(),
+            Some(Action::Limits(args)) => args.run(),
             Some(Action::Rm(args)) => args.run(),
             Some(Action::Rollback(args)) => args.run(),
             Some(Action::History(args)) => args.run(),

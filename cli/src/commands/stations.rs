@@ -148,7 +148,21 @@ fn listing(list: &StationList, problems: &[String]) -> String {
     } else {
         table.to_string()
     };
-    if problems.is_empty() { text } else { format!("{text}\n{}\n", problems.join("\n")) }
+    let lines = [problems, &advice(list)].concat();
+    if lines.is_empty() { text } else { format!("{text}\n{}\n", lines.join("\n")) }
+}
+
+/// What should be changed, though the stations work.
+fn advice(list: &StationList) -> Vec<String> {
+    let mut found = Vec::new();
+    for station in list.stations.iter().cloned().map(Value::Object) {
+        let warnings = station["warnings"].as_array().into_iter().flatten().map(cell);
+        let unchecked = (station["image_check"] == false).then(|| {
+            "its model has no image check, so a blank or blurred image can pass: see `lineside models limits --help`".to_owned()
+        });
+        found.extend(warnings.chain(unchecked).map(|line| format!("{}: {line}", cell(&station["name"]))));
+    }
+    found
 }
 
 /// One line that begins with the result.

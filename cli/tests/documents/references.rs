@@ -215,7 +215,7 @@ fn all_metrics() -> String {
     for command in [
         "lineside up --config ~/all.toml --models models/repository",
         "$(lineside token create) --name weld --data-dir ~/weld --listen 0.0.0.0:7444 --http 0.0.0.0:8081",
-        "curl -sf -F image=@models/samples/color/red.png http://localhost:8080/v2/models/surface-defects/predict",
+        "curl -sf -F image=@models/samples/surface-defects/ok-00.png http://localhost:8080/v2/models/surface-defects/predict",
     ] {
         shell.run(command, None);
     }

@@ -35,7 +35,7 @@ pub struct PartCounts {
     pub unsure: Vec<u32>,
     /// Parts that got no verdict.
     pub error: Vec<u32>,
-    /// `nok_rise`, `nok_fall` or `silent`; further ones may come. A model's total does not repeat those of its stations.
+    /// `nok_rise`, `nok_fall`, `silent` or `image_drift`; further ones may come. A model's total does not repeat those of its stations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }

@@ -22,6 +22,7 @@ mod frame;
 mod from_text;
 pub mod gateway_method;
 mod ids;
+pub mod image_check;
 mod jobs;
 mod keys;
 mod lists;

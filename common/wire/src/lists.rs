@@ -112,6 +112,10 @@ fn drop_task_settings(model: &mut ModelInfo) {
     }
 }
 
+fn has_image_check(task: &TaskInfo) -> bool {
+    task.output.as_ref().is_some_and(|output| output.image_check.is_some())
+}
+
 /// What callers go by.
 fn head(model: &ModelInfo) -> ModelInfo {
     let engine = model.engine.as_ref().filter(|engine| {
@@ -119,7 +123,7 @@ fn head(model: &ModelInfo) -> ModelInfo {
         // These two follow from the model's tasks on the wire.
         let is_shared =
             |task: &TaskInfo| ![TaskInfo::PREDICT, TaskInfo::EMBED].contains(&task.section.as_str());
-        tasks.iter().any(is_shared)
+        tasks.iter().any(|task| is_shared(task) || has_image_check(task))
             || *on_demand
             || *stateful
             || isolation.is_some()
@@ -138,10 +142,13 @@ fn head(model: &ModelInfo) -> ModelInfo {
             sha256,
             text,
             rollout,
-            // Gateways route by the section.
+            // Gateways route by the section, and check images for a route's targets.
             tasks: tasks
                 .into_iter()
-                .map(|task| TaskInfo { section: task.section, ..TaskInfo::default() })
+                .map(|task| {
+                    let output = has_image_check(&task).then_some(task.output).flatten();
+                    TaskInfo { section: task.section, output, ..TaskInfo::default() }
+                })
                 .collect(),
             ..EngineInfo::default()
         })

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::image_check::ImageLimits;
+
 /// The values of [`TaskInfo::kind`](crate::TaskInfo::kind); further ones may come.
 pub mod task_kind {
     #![expect(missing_docs, reason = "each value is its own description")]
@@ -54,6 +56,9 @@ pub struct TaskOutput {
     pub box_field: String,
     /// The length of a text's embedding; 0 where it is unknown.
     pub dimensions: u32,
+    /// The limits of its image check, if it has one. For a pipeline, those of the whole image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image_check: Option<ImageLimits>,
 }
 
 impl TaskOutput {

@@ -11,7 +11,7 @@ use lineside_client::{
 use lineside_wire::{
     ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Fault, FaultCode, JobsAnswer, JobsRequest,
     MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, NodeId, Role, StatisticsParams,
-    StatisticsResult, method,
+    StatisticsResult, image_check::Measures, method,
 };
 use serde::Serialize;
 use tokio::{sync::watch, time::Instant};
@@ -84,6 +84,15 @@ pub trait InferenceBackend {
     ) -> BoxFuture<'_, Result<Bytes, Fault>> {
         let _ = (model, request, deadline);
         Box::pin(async { Err(Fault::new(FaultCode::MethodNotFound, "this gateway cannot tokenize")) })
+    }
+
+    /// Decodes an image file in this process, and measures it for an image check. It takes time.
+    ///
+    /// # Errors
+    /// Why the file is no usable image.
+    fn measure_image(&self, file: &[u8]) -> Result<Measures, String> {
+        let _ = file;
+        Err("this gateway cannot decode images".to_owned())
     }
 }
 

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use lineside_client::CallError;
-use lineside_wire::{Executed, Fault, FaultCode, ModelInfo, ModelName, NodeId};
+use lineside_wire::{Executed, Fault, FaultCode, ModelInfo, ModelName, NodeId, image_check};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -294,7 +294,11 @@ impl From<Fault> for Rejection {
         let unhinted = (status == StatusCode::SERVICE_UNAVAILABLE).then_some(Duration::from_secs(1));
         Self {
             status,
-            name: fault.code.name(),
+            name: if image_check::failure_cause(&fault).is_some() {
+                "IMAGE_CHECK_FAILED"
+            } else {
+                fault.code.name()
+            },
             message: fault.message,
             executed: fault.executed,
             retryable: fault.retryable,

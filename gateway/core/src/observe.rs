@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use lineside_wire::{Fault, ModelName, ModelVersion, Parameter, Parameters};
+use lineside_wire::{Fault, ModelName, ModelVersion, Parameter, Parameters, image_check::Cause};
 
 use crate::errors::invalid;
 pub(crate) use reading::{Reading, Words, each_part};
@@ -54,6 +54,8 @@ pub struct Prediction<'a> {
     pub verdict: Verdict,
     /// The anomaly score, or that of the best label or box.
     pub score: Option<f64>,
+    /// The limit of the model's image check that the image is near or beyond.
+    pub near_limit: Option<Cause>,
     /// The caller's part number.
     pub part: Option<&'a str>,
     /// The id of an HTTP request.

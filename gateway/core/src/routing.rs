@@ -14,6 +14,7 @@ mod check;
 mod egress;
 pub(crate) mod escalation;
 mod fallback;
+pub(crate) mod image_check;
 mod source;
 mod table;
 

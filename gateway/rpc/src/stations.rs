@@ -22,8 +22,19 @@ use tokio::time::Instant;
 use crate::services::Shard;
 
 /// The fields of a station that hold no address of a camera or PLC. A new field stays hidden until it is added here.
-const PUBLIC_FIELDS: [&str; 9] =
-    ["name", "member", "model", "running", "trigger", "state", "counts", "last", "problems"];
+const PUBLIC_FIELDS: [&str; 11] = [
+    "name",
+    "member",
+    "model",
+    "running",
+    "trigger",
+    "state",
+    "counts",
+    "last",
+    "problems",
+    "warnings",
+    "image_check",
+];
 
 /// Replaces a message that may hold such an address.
 const REDACTED: &str = "details are shown only to API keys that may call cluster.members";

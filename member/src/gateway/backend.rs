@@ -24,7 +24,7 @@ use lineside_mesh::{CallFailure, Destination, Mesh, Outbound};
 use lineside_wire::{
     ActivityResult, ChangeParams, ChangeResult, ClusterStatus, Empty, Fault, FaultCode, JobsAnswer,
     JobsRequest, MembersResult, ModelInfo, ModelName, ModelParams, ModelVersion, ModelsResult, NodeId, Role,
-    StatisticsParams, StatisticsResult, decode_part, method,
+    StatisticsParams, StatisticsResult, decode_part, image_check::Measures, method,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
@@ -75,6 +75,10 @@ pub(crate) struct ClusterBackend {
 }
 
 impl InferenceBackend for ClusterBackend {
+    fn measure_image(&self, file: &[u8]) -> Result<Measures, String> {
+        lineside_node::measure_image(file)
+    }
+
     fn infer(&self, mut call: InferCall) -> BoxFuture<'_, Result<InferReply, CallError>> {
         if self.in_background.load(Ordering::Relaxed) {
             call.context.priority = self.lowest_priority(&call.params.model);

@@ -56,6 +56,7 @@ pub(super) struct LocalStation {
     pub(super) handle: StationHandle,
     pub(super) tally: Arc<Tally>,
     pub(super) model_problem: Option<String>,
+    pub(super) has_image_check: Option<bool>,
 }
 
 /// The params of `stations.forward`. Without a trigger, it lists.
@@ -69,6 +70,7 @@ impl LocalStation {
     pub(super) fn status(&self) -> Status {
         let mut status = self.handle.status();
         status.problems.extend(self.model_problem.clone());
+        status.image_check = self.has_image_check;
         status
     }
 }

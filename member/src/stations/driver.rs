@@ -110,7 +110,8 @@ impl Driver {
                 recorder: Arc::clone(recorder),
             };
             let station = Station::start(config.clone(), Arc::new(inspector), Arc::new(observer));
-            let local = LocalStation { handle: station.handle(), tally, model_problem: None };
+            let local =
+                LocalStation { handle: station.handle(), tally, model_problem: None, has_image_check: None };
             self.directory.stations().insert(config.name.clone(), local);
             running.insert(config.name.clone(), (config.clone(), station));
             tracing::info!(station = config.name, model = config.model, "a station started");
@@ -129,7 +130,12 @@ impl Driver {
                         let has_route =
                             gateway.as_ref().is_some_and(|rpc| rpc.shared().routing.covers(&station.model));
                         local.model_problem = problems::of_model(station, roster.models(), has_route);
-                        local.status().problems
+                        local.has_image_check = problems::has_image_check(station, roster.models());
+                        let status = local.status();
+                        diagnostics.extend(
+                            status.warnings.iter().map(|warning| problems::warning(station, warning)),
+                        );
+                        status.problems
                     }
                     (None, Err(problem)) => vec![problem],
                     (None, Ok(_)) if missing.contains(&station.name) => {
@@ -139,6 +145,8 @@ impl Driver {
                 };
             diagnostics.extend(found.iter().map(|problem| problems::diagnostic(station, problem)));
         }
+        // Only the first few are shown.
+        diagnostics.sort_by_key(|diagnostic| diagnostic.severity);
         // The usual case, without the copy of the whole state that a change takes.
         if diagnostics.is_empty()
             && directory.local.state().diagnostics.iter().all(|own| own.about != subject::STATIONS)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use lineside_gateway::GatewayRpc;
 use lineside_station::{BoxFuture, InspectError, InspectRequest, Inspector, Prediction, StationConfig};
-use lineside_wire::{Fault, FaultCode};
+use lineside_wire::{Fault, FaultCode, image_check};
 use serde::Deserialize;
 
 use super::problems;
@@ -47,7 +47,11 @@ impl Inspector for GatewayInspector {
     }
 }
 
-fn classify(Fault { code, message, .. }: Fault) -> InspectError {
+fn classify(fault: Fault) -> InspectError {
+    if image_check::failure_cause(&fault).is_some() {
+        return InspectError::ImageCheck(fault.message);
+    }
+    let Fault { code, message, .. } = fault;
     match code {
         FaultCode::ModelNotFound
         | FaultCode::ModelUnavailable

@@ -84,6 +84,12 @@ impl Collector for Snapshot {
         for (status, tally) in &self.0 {
             tally.durations.encode(family.encode_family(&[("station", status.name.as_str())])?)?;
         }
+        let (name, help) =
+            ("lineside_station_camera_dropped_images", "Images that were damaged, or may have been old");
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for (Status { name, camera, .. }, _) in &self.0 {
+            ConstCounter::new(camera.dropped).encode(family.encode_family(&[("station", name.as_str())])?)?;
+        }
         let help = "1 while the camera delivers images";
         let mut family =
             encoder.encode_descriptor("lineside_station_camera_up", help, None, MetricType::Gauge)?;

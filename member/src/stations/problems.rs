@@ -2,7 +2,7 @@
 
 use lineside_client::subject;
 use lineside_station::StationConfig;
-use lineside_wire::{Diagnostic, ModelInfo, ModelState, Severity, Task, TaskInfo};
+use lineside_wire::{Diagnostic, ModelInfo, ModelState, Severity, Task, TaskInfo, image_check::ImageLimits};
 
 /// Longest message, in characters: it can quote a camera, and travels with the member's state.
 const MESSAGE_CHARS_MAX: usize = 400;
@@ -17,6 +17,11 @@ pub(super) fn diagnostic(station: &StationConfig, problem: &str) -> Diagnostic {
     }
 }
 
+/// The same for something that leaves the cluster healthy.
+pub(super) fn warning(station: &StationConfig, warning: &str) -> Diagnostic {
+    Diagnostic { severity: Severity::Warning, ..diagnostic(station, warning) }
+}
+
 /// The problem of a station that its member does not report.
 pub(super) fn not_configured(station: &StationConfig) -> String {
     format!(
@@ -29,8 +34,7 @@ pub(super) fn not_configured(station: &StationConfig) -> String {
 pub(super) fn of_model(station: &StationConfig, models: &[ModelInfo], has_route: bool) -> Option<String> {
     let StationConfig { model: name, pass, fail, .. } = station;
     let versions = || models.iter().filter(|model| model.name.as_str() == name);
-    let ready = versions().filter(|model| model.state == ModelState::Ready).max_by_key(|model| model.version);
-    let Some(model) = ready else {
+    let Some(model) = ready(station, models) else {
         let loads_on_demand =
             versions().filter_map(|model| model.engine.as_ref()).any(|engine| engine.on_demand);
         return (!has_route && !loads_on_demand)
@@ -49,6 +53,17 @@ pub(super) fn of_model(station: &StationConfig, models: &[ModelInfo], has_route:
             words.join(" or ")
         )),
     }
+}
+
+/// Whether the station's model has an image check; `None` while no node serves it.
+pub(super) fn has_image_check(station: &StationConfig, models: &[ModelInfo]) -> Option<bool> {
+    ready(station, models).map(|model| ImageLimits::of(model).is_some())
+}
+
+fn ready<'a>(station: &StationConfig, models: &'a [ModelInfo]) -> Option<&'a ModelInfo> {
+    let is_ready =
+        |model: &&ModelInfo| model.name.as_str() == station.model && model.state == ModelState::Ready;
+    models.iter().filter(is_ready).max_by_key(|model| model.version)
 }
 
 /// Whether this `version` of the station's model calls a bad part what the station takes for a good one.

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use lineside_node_repository::Signature;
 use lineside_wire::{
-    Datatype, EffectiveSetting, ModelVersion, Task, TaskInfo, TaskOutput, TensorSpec, task_kind,
+    Datatype, EffectiveSetting, ModelVersion, Task, TaskInfo, TaskOutput, TensorSpec,
+    image_check::ImageLimits, task_kind,
 };
 
 pub(crate) use self::results::{Kind, Results};
@@ -35,6 +36,8 @@ pub(crate) struct BoundStep {
     pub(crate) pass: Option<String>,
     /// Whether that verdict counts for the pipeline's.
     pub(crate) has_verdict: bool,
+    /// What its model's image check demands of the pipeline's image.
+    image_check: Option<ImageLimits>,
     /// Of a step with `inputs`: the model's inputs with their sources, and the outputs that are needed.
     pub(crate) inputs: Vec<(TensorSpec, TensorRef)>,
     pub(crate) outputs: Vec<String>,
@@ -98,11 +101,12 @@ impl Plan {
         };
         let verdicts =
             if self.has_verdict() { vec![verdict.pass.clone(), verdict.fail.clone()] } else { Vec::new() };
+        let image_check = self.steps.iter().filter_map(|step| step.image_check).reduce(ImageLimits::and);
         self.takes_image().then(|| TaskInfo {
             section: TaskInfo::PREDICT.to_owned(),
             kind: task_kind::PIPELINE.to_owned(),
             settings: models.iter().map(setting).collect(),
-            output: Some(TaskOutput { verdicts, ..TaskOutput::default() }),
+            output: Some(TaskOutput { verdicts, image_check, ..TaskOutput::default() }),
         })
     }
 
@@ -177,6 +181,10 @@ impl<'a> Binder<'a> {
         let pass = facts.task.as_ref().and_then(|task| task.output.as_ref()?.verdicts.first());
         self.steps[at].has_verdict = pass.is_some() && !step.ignores_verdict;
         self.steps[at].pass = pass.cloned();
+        let limits = facts.task.as_ref().and_then(|task| task.output.as_ref()?.image_check);
+        let of_crops = ImageLimits { checks_crops: true, ..ImageLimits::default() };
+        self.steps[at].image_check =
+            limits.map(|limits| if matches!(step.source, Source::Image) { limits } else { of_crops });
         Ok(results)
     }
 

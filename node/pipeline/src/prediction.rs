@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use lineside_wire::image_check::ImageReport;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -21,6 +22,9 @@ pub(crate) struct Prediction {
     pub(crate) truncated: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) verdict: Option<String>,
+    /// The response has only the worst of all steps.
+    #[serde(skip_serializing)]
+    pub(crate) image_check: Option<ImageReport>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]

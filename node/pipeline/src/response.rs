@@ -2,7 +2,9 @@
 
 use std::mem::take;
 
-use lineside_wire::{Datatype, ModelName, ModelVersion, Tensor};
+use lineside_wire::{
+    Datatype, Executed, Fault, FaultCode, ModelName, ModelVersion, Tensor, image_check::ImageReport,
+};
 use serde::Serialize;
 
 use crate::{
@@ -32,6 +34,8 @@ struct Response<'a> {
     boxes: Vec<Detection>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     truncated: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    image_check: Option<ImageReport>,
     steps: Vec<StepReport<'a>>,
 }
 
@@ -75,8 +79,18 @@ impl Run {
     }
 
     /// The response of a finished run, which gives up its boxes for it.
-    pub(crate) fn response(&mut self) -> Vec<u8> {
+    pub(crate) fn response(&mut self) -> Result<Vec<u8>, Fault> {
         let reasons = self.reasons();
+        let steps = self.outcomes.iter().zip(&self.plan.pipeline.steps);
+        let checks = steps.filter_map(|(outcome, step)| Some((outcome.image_check?, &step.name)));
+        let image_check = checks.max_by_key(|(report, _)| report.state);
+        if let Some((report, step)) = image_check.filter(|_| self.plan.has_verdict() && reasons.is_empty())
+            && let Some(failure) = report.failure()
+        {
+            let fault = Fault::new(FaultCode::InvalidParams, format!("{failure} (step {step:?})"));
+            return Err(Fault { executed: Executed::Yes, ..fault });
+        }
+        let image_check = image_check.map(|(report, _)| report);
         let boxes = self.listing.tree(take(&mut self.nodes), self.outcomes.len());
         for prediction in self.outcomes.iter_mut().filter_map(|outcome| outcome.result.as_mut()) {
             self.listing.shorten_labels(prediction);
@@ -88,6 +102,7 @@ impl Run {
             reasons,
             boxes,
             truncated: self.outcomes.iter().any(|outcome| !outcome.omissions.is_empty()),
+            image_check,
             steps: self
                 .outcomes
                 .iter()
@@ -95,7 +110,7 @@ impl Run {
                 .map(|(at, outcome)| report(&self.plan, at, outcome, &outcome.tensors))
                 .collect(),
         };
-        serde_json::to_vec(&response).expect("plain values are JSON")
+        Ok(serde_json::to_vec(&response).expect("plain values are JSON"))
     }
 }
 

@@ -6,7 +6,9 @@ mod start;
 
 use std::{sync::Arc, time::Duration};
 
-use lineside_wire::{Datatype, Fault, FaultCode, InferParams, Task, Tensor, bytes_tensor};
+use lineside_wire::{
+    Datatype, Fault, FaultCode, InferParams, Task, Tensor, bytes_tensor, image_check::ImageReport,
+};
 
 use crate::{
     Call,
@@ -63,6 +65,8 @@ pub(crate) struct Outcome {
     pub(crate) failed: usize,
     /// The prediction for the whole image, without boxes.
     pub(crate) result: Option<Prediction>,
+    /// The worst of its model's image checks.
+    pub(crate) image_check: Option<ImageReport>,
     pub(crate) tensors: Vec<Tensor>,
     pub(crate) took: Duration,
 }
@@ -179,14 +183,14 @@ impl Run {
     /// The outputs that the request wants.
     ///
     /// # Errors
-    /// The run is not finished.
+    /// The run is not finished, or it would pass an image that has failed a step's image check.
     pub fn finish(mut self) -> Result<Vec<Tensor>, Fault> {
         let unfinished = || Fault::new(FaultCode::Internal, "the pipeline ended before its last step");
         if !self.is_finished() {
             return Err(unfinished());
         }
         if self.plan.takes_image() {
-            let tensor = bytes_tensor([&self.response()[..]])
+            let tensor = bytes_tensor([&self.response()?[..]])
                 .and_then(|bytes| Tensor::new(Task::PREDICTION, Datatype::Bytes, vec![1], bytes.into()));
             return Ok(vec![
                 tensor.map_err(|error| Fault::new(FaultCode::LimitExceeded, error.to_string()))?,

@@ -63,9 +63,9 @@ use tokio::time::Instant;
 
 pub use implied::TaskModel;
 pub use kind::{TaskRequest, check_sections, effective_settings, imply_task, sample_settings, schema};
-pub use predict::DecodedImage;
 #[doc(hidden)]
 pub use predict::is_read_in_place as is_bmp_read_in_place;
+pub use predict::{DecodedImage, measure_image};
 pub use report::{report_tensor, split_report};
 #[doc(hidden)]
 pub use table::rejection as table_rejection;

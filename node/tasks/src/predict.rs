@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The decoders are `classification`, `detection`, `anomaly` and `embedding`. `regions` takes the same path for each crop
-//! of an image that a pipeline has decoded.
+//! of an image that a pipeline has decoded. `image_check` compares what `measure` finds in the raster with the limits.
 //!
 //! **Invariant:** a verdict depends on the model's settings alone. A request's parameters change only what is listed.
 
@@ -22,9 +22,11 @@ mod detr;
 mod embedding;
 mod geometry;
 mod image;
+mod image_check;
 mod input;
 mod labels;
 mod masks;
+mod measure;
 mod pixels;
 mod raster;
 mod regions;
@@ -51,9 +53,9 @@ use lineside_wire::{
 
 use self::{
     anomaly::AnomalyDetector, classification::Classifier, detection::Detector, geometry::Placement,
-    input::Input, pixels::Image, settings::Embedding,
+    image_check::ImageCheck, input::Input, pixels::Image, settings::Embedding,
 };
-pub use self::{decoded::DecodedImage, image::is_read_in_place};
+pub use self::{decoded::DecodedImage, image::is_read_in_place, measure::measure_image};
 pub(crate) use self::{regions::Regions, settings::Predict};
 use crate::{
     ModelContext, TaskContext, TaskError, invalid,
@@ -76,6 +78,7 @@ struct Predictor {
     /// Indices of the outputs that the decoder reads, in its order.
     outputs: Vec<usize>,
     decoder: Decoder,
+    image_check: Option<ImageCheck>,
     /// Empty where the model has no names for them.
     labels: Vec<String>,
     warnings: Vec<String>,
@@ -173,12 +176,13 @@ impl Handler for Predictor {
 
     fn output(&self) -> TaskOutput {
         let labels = TaskOutput::with_labels(self.labels.iter().map(String::as_str));
-        match &self.decoder {
+        let output = match &self.decoder {
             Decoder::Classification(classifier) => classifier.output(labels),
             Decoder::Detection(detector) => detector.output(labels),
             Decoder::Anomaly(detector) => detector.output(),
             Decoder::Embedding(_) => TaskOutput::default(),
-        }
+        };
+        TaskOutput { image_check: self.image_check.as_ref().map(|check| check.limits), ..output }
     }
 
     fn accept(
@@ -293,7 +297,7 @@ impl Predictor {
                 )
             })
             .collect();
-        Ok(Self { input, outputs, decoder, labels, warnings })
+        Ok(Self { input, outputs, decoder, image_check: ImageCheck::new(settings)?, labels, warnings })
     }
 
     fn run(
@@ -303,15 +307,20 @@ impl Predictor {
         turn: &mut TaskContext<'_>,
     ) -> Result<Vec<Tensor>, TaskError> {
         let threads = turn.threads();
-        let (inputs, placement) = turn.prepare(|| {
+        let ((inputs, placement), checked) = turn.prepare(|| {
             let files = bytes_elements(element, 1).map_err(|error| TaskError::Sent(error.to_string()))?;
             let image = image::decode(files[0], self.input.is_gray()).map_err(TaskError::Sent)?;
-            self.input.tensors(&image, threads)
+            let checked = self.image_check.as_ref().map(|check| check.check(&image));
+            self.input.tensors(&image, threads).map(|tensors| (tensors, checked))
         })?;
         let outputs = turn.run(&inputs, &self.outputs, 1)?;
         turn.finish(|| {
             let outputs = numbers(&outputs)?;
-            let json = self.decode(&outputs, &placement, options).map_err(TaskError::Outputs)?;
+            let mut json = self.decode(&outputs, &placement, options).map_err(TaskError::Outputs)?;
+            if let Some((check, report)) = self.image_check.as_ref().zip(checked) {
+                check.enforce(&report, &json).map_err(TaskError::Sent)?;
+                image_check::append(&mut json, &report);
+            }
             report::attach(vec![predictions(&[json])?], self.report(&outputs, &placement, options.report))
         })
     }

@@ -1,13 +1,14 @@
-//! Counts the verdicts of one gateway, and warns when a NOK share jumps or a busy station falls silent.
+//! Counts the verdicts of one gateway, and warns when a NOK share jumps, images drift or a busy station falls silent.
 //!
 //! ```text
-//! prediction, inspection ─► monitor ─► source ─┬─► rise, fall, silence ─► warning ─► status, web UI, alerts
+//! prediction, inspection ─► monitor ─► source ─┬─► rise, fall, drift, silence ─► warning ─► status, web UI, alerts
 //!                                              ├─► minutes ─► web UI
 //!                                              └─► metrics ─► Prometheus
 //! ```
 //!
 //! It needs no records, keeps nothing on disk and reads no clock. Only `monitor` has locks.
 
+mod drift;
 mod fall;
 mod metrics;
 mod minutes;
@@ -19,7 +20,7 @@ mod silence;
 mod source;
 mod warning;
 
-use lineside_wire::ModelVersion;
+use lineside_wire::{ModelVersion, image_check::Cause};
 
 pub use monitor::{Quality, StationQuality};
 pub use settings::{AcceptedNok, InvalidAcceptedNok, Settings};
@@ -47,6 +48,8 @@ pub struct Part {
     pub verdict: Verdict,
     /// The score of the best label or box, or the anomaly score.
     pub score: Option<f64>,
+    /// The limit of the model's image check that its image is near or beyond.
+    pub near_limit: Option<Cause>,
 }
 
 impl Verdict {

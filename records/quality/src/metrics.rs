@@ -39,7 +39,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Versions {
-    pub(crate) fn add(&mut self, Part { version, verdict, score }: Part) {
+    pub(crate) fn add(&mut self, Part { version, verdict, score, .. }: Part) {
         match self.0.iter().rposition(|(own, _)| *own == version) {
             Some(at) => self.0[at..].rotate_left(1),
             None => {
@@ -76,7 +76,7 @@ pub(crate) fn encode(sources: &[Snapshot], mut encoder: DescriptorEncoder<'_>) -
         }
     })?;
 
-    let help = "1 during a warning: nok_rise, nok_fall or silent";
+    let help = "1 during a warning: nok_rise, nok_fall, silent or image_drift";
     let mut family = encoder.encode_descriptor("lineside_quality_warning", help, None, MetricType::Gauge)?;
     for Snapshot { model, station, findings, .. } in sources {
         for kind in Finding::KINDS {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::{
-    Finding, Part, Verdict, fall::Fall, metrics::Versions, minutes::Minutes, rise::Rise, silence::Silence,
+    Finding, Part, Verdict, drift::Drift, fall::Fall, metrics::Versions, minutes::Minutes, rise::Rise,
+    silence::Silence,
 };
 
 /// Time without a verdict after which a NOK alarm ends. Long, because a line is stopped for its bad parts.
@@ -22,18 +23,26 @@ pub(crate) struct Source {
     pub(crate) accepted: f64,
     rise: Rise,
     fall: Fall,
+    drift: Drift,
+    /// The time of the last image that `drift` got.
+    drift_at: Option<Instant>,
     /// Only stations feed it: other callers come and go as they like.
     pub(crate) silence: Silence,
     /// The time of the last OK or NOK.
     pub(crate) judged_at: Option<Instant>,
-    /// The results of the last check, each with the time of its numbers: about the NOK share, and about silence.
-    findings: [Option<(Finding, Instant)>; 2],
+    /// The results of the last check, each with the time of its numbers: about the NOK share, silence and drift.
+    findings: [Option<(Finding, Instant)>; 3],
 }
 
 impl Source {
     pub(crate) fn add(&mut self, part: Part, minute: u64, now: Instant) {
         self.minutes.add(part.verdict, minute);
         self.versions.add(part);
+        // Any other error says nothing about the image.
+        if part.verdict != Verdict::Error || part.near_limit.is_some() {
+            self.drift.add(part.near_limit);
+            self.drift_at = Some(now);
+        }
         let is_nok = match part.verdict {
             Verdict::Ok => false,
             Verdict::Nok => true,
@@ -58,7 +67,9 @@ impl Source {
         let share = rise.or_else(|| self.fall.alarm(now).map(|usual| Finding::NokFall { usual }));
         let silence = self.silence.alarm(silent_after, now).filter(|_| !silent_after.is_zero());
         let silence = silence.map(|(usual_gap, silent)| Finding::Silent { usual_gap, silent });
-        for (shown, found) in self.findings.iter_mut().zip([share, silence]) {
+        let drift = self.drift.alarm().filter(|_| self.drift_at.is_some_and(|at| now - at < IDLE_TIMEOUT));
+        let drift = drift.map(|cause| Finding::ImageDrift { cause });
+        for (shown, found) in self.findings.iter_mut().zip([share, silence, drift]) {
             *shown = found.map(|found| {
                 let is_fresh =
                     |(old, at): &(Finding, Instant)| old.kind() == found.kind() && now - *at < REFRESH_AFTER;

@@ -2,6 +2,8 @@
 
 use std::{fmt, time::Duration};
 
+use lineside_wire::image_check::Cause;
+
 /// A finding about a model or a station. It displays as the text for `status`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Warning {
@@ -35,11 +37,16 @@ pub enum Finding {
         /// The time since the last one.
         silent: Duration,
     },
+    /// Many images are near or beyond a limit of the model's image check.
+    ImageDrift {
+        /// Which one.
+        cause: Cause,
+    },
 }
 
 impl Finding {
     /// All values of [`Self::kind`].
-    pub(crate) const KINDS: [&str; 3] = ["nok_rise", "nok_fall", "silent"];
+    pub(crate) const KINDS: [&str; 4] = ["nok_rise", "nok_fall", "silent", "image_drift"];
 
     /// The name in metrics and in the web UI's feed.
     pub(crate) const fn kind(self) -> &'static str {
@@ -47,6 +54,7 @@ impl Finding {
             Self::NokRise { .. } => Self::KINDS[0],
             Self::NokFall { .. } => Self::KINDS[1],
             Self::Silent { .. } => Self::KINDS[2],
+            Self::ImageDrift { .. } => Self::KINDS[3],
         }
     }
 }
@@ -75,6 +83,11 @@ impl fmt::Display for Warning {
                 " has had no part for {}, usually one every {}: check the line and the trigger",
                 time(silent),
                 time(usual_gap)
+            ),
+            Finding::ImageDrift { cause } => write!(
+                f,
+                " gets images that drift towards a limit of its image check ({}): check the light and the lens",
+                cause.words()
             ),
         }
     }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use http::HeaderValue;
 use lineside_client::InferCall;
-use lineside_wire::{Datatype, Fault, FaultCode, InferParams, ModelName, ModelVersion, Task};
+use lineside_wire::{Datatype, Fault, FaultCode, InferParams, ModelName, ModelVersion, Task, image_check};
 
 use super::{Inference, InferenceError, Inferred};
 use crate::{
@@ -111,6 +111,7 @@ impl Request {
             version: None,
             verdict: Verdict::Error,
             score: None,
+            near_limit: None,
             part: self.part.as_deref(),
             request_id: self.id.as_ref().and_then(|id| id.to_str().ok()),
             duration: self.duration,
@@ -121,7 +122,11 @@ impl Request {
     }
 
     fn failed<'a>(&'a self, fault: &'a Fault) -> Prediction<'a> {
-        Prediction { error: Some(fault), ..self.without_result() }
+        Prediction {
+            error: Some(fault),
+            near_limit: image_check::failure_cause(fault),
+            ..self.without_result()
+        }
     }
 
     fn judged<'a>(
@@ -135,6 +140,7 @@ impl Request {
             version: Some(version),
             verdict,
             score: part.score(),
+            near_limit: part.near_limit(),
             document: Some(json),
             ..self.without_result()
         }

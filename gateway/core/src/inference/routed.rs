@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use lineside_client::{InferCall, InferReply};
-use lineside_wire::{Fault, FaultCode, InferParams, Parameter, Task};
+use lineside_wire::{Fault, FaultCode, InferParams, Parameter, Task, image_check::ImageLimits};
 use tokio::time::Instant;
 
-use super::{Inference, InferenceError, Inferred, infer_on_cluster};
+use super::{Inference, InferenceError, Inferred, infer_on_cluster, observed::may_predict};
 use crate::{
     body::Reservation,
     explain::Flight,
@@ -14,6 +14,7 @@ use crate::{
     routing::{
         Attempt, Egress, Fallback, Route, Source,
         escalation::{self, Prediction},
+        image_check::StandInCheck,
     },
 };
 
@@ -44,7 +45,10 @@ impl Inference<'_> {
         let is_sequence =
             context.session.is_some() || params.parameters.keys().any(|name| name.starts_with("sequence_"));
         let is_routable = !is_sequence && !is_pinned(gateway, route, params.version.is_some());
-        let escalates = is_routable && params.task == Some(Task::Predict) && route.escalates();
+        let mut escalates = is_routable && params.task == Some(Task::Predict) && route.escalates();
+        // Before the call, in which the model's last node may die.
+        let limits =
+            may_predict(&call.params).then(|| route.image_limits(&gateway.cluster.models())).flatten();
         let place = route.begin_call();
         // A node estimates the wait from past runs, and knows nothing at first. If it errs, time must be left for a target.
         if place.ahead >= QUEUE_AHEAD_MIN && is_routable && !is_job && route.can_overflow(egress) {
@@ -72,7 +76,9 @@ impl Inference<'_> {
             }
             Err(error) if !is_routable || error.is_out_of_memory => return Err(error),
             Err(error) => {
-                let fallback = Box::pin(fall_back(attempt, request, error.fault.clone()));
+                // A later target could pass what the first one has failed, with its crops unchecked.
+                escalates &= !limits.is_some_and(|limits| limits.checks_crops);
+                let fallback = Box::pin(fall_back(attempt, request, limits, error.fault.clone()));
                 fallback.await.map_err(|fault| InferenceError { fault, ..error })?
             }
         };
@@ -114,12 +120,16 @@ pub(super) fn is_pinned(gateway: &Gateway, route: &Route, names_version: bool) -
 async fn fall_back(
     attempt: Attempt<'_>,
     request: Prediction<'_>,
+    limits: Option<ImageLimits>,
     edge: Fault,
 ) -> Result<Sourced<Source>, Fault> {
     let mut fallback = Fallback::new(attempt.route, request.egress, edge);
+    let mut check = StandInCheck::new(limits);
     while let Some((target, reason)) = fallback.next_target() {
+        check.before(attempt, request.payload).await?;
         match attempt.infer(target, request.params, request.payload).await {
             Ok((reply, room)) => {
+                check.after(attempt, target, &reply).await?;
                 target.count_answer(reason);
                 let source = Source::of_reply(target, reason, &reply);
                 return Ok((reply, room, source));

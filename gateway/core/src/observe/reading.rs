@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use lineside_wire::{ModelInfo, ModelVersion};
+use lineside_wire::{ModelInfo, ModelVersion, image_check::Cause};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -43,6 +43,15 @@ pub(crate) struct Reading<'a> {
     anomaly: Option<Item>,
     /// A row has its score beside its verdict.
     score: Option<f64>,
+    #[serde(borrow)]
+    image_check: Option<ImageCheck<'a>>,
+}
+
+/// Read as text, since a later release may have further causes.
+#[derive(Deserialize)]
+struct ImageCheck<'a> {
+    #[serde(borrow)]
+    cause: Option<&'a RawValue>,
 }
 
 /// A string that is copied only if it has escapes.
@@ -69,6 +78,10 @@ impl Reading<'_> {
             Some(word) if word == words.pass && !self.truncated => Verdict::Ok,
             Some(_) => Verdict::Unsure,
         }
+    }
+
+    pub(crate) fn near_limit(&self) -> Option<Cause> {
+        serde_json::from_str(self.image_check.as_ref()?.cause?.get()).ok()
     }
 
     /// The anomaly score, or that of the best label or box.

@@ -13,7 +13,7 @@ use lineside_jobs::{NewJob, Owner, Request};
 use lineside_wire::{Fault, FaultCode, InferParams, ModelInfo, Parameter, PayloadBuilder, Task};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Attempt, Egress, Route, Source, Target};
+use super::{Attempt, Egress, Route, Source, Target, image_check};
 use crate::{body::Reservation, errors::invalid, worker_pool};
 
 /// Marks a job as an escalation: `REASON TARGET DECISION`. Jobs never keep a client's header of this name.
@@ -120,6 +120,11 @@ pub(crate) async fn escalate(
     request: Prediction<'_>,
     (mut reply, mut room, mut source): (InferReply, Reservation, Source),
 ) -> (InferReply, Reservation, Source) {
+    // The edge has failed this part, and no target may pass it on such an image.
+    if image_check::has_failed(document(&reply)).await {
+        unsure::clean(&mut reply.result.parameters);
+        return (reply, room, source);
+    }
     let margin = MARGIN_MAX.min(attempt.deadline.saturating_duration_since(Instant::now()) / 10);
     let attempt = Attempt { deadline: attempt.deadline - margin, ..attempt };
     // A target that answered for the edge is not asked twice, nor is one before it.
@@ -177,8 +182,17 @@ async fn decision(reply: &InferReply) -> String {
 }
 
 /// The JSON of a prediction: the one element of the one output.
-fn document(reply: &InferReply) -> Bytes {
+pub(super) fn document(reply: &InferReply) -> Bytes {
     element(&reply.payload)
+}
+
+/// The image or the document of a request for a prediction.
+pub(super) fn input(payload: &PayloadBuilder) -> Bytes {
+    match &payload.clone().into_chunks()[..] {
+        [length, element] if length.len() == size_of::<u32>() => element.clone(),
+        [whole] => element(whole),
+        chunks => element(&chunks.concat().into()),
+    }
 }
 
 /// The only element of a BYTES tensor, without the length before it.
@@ -225,10 +239,7 @@ fn stored_request(Prediction { params, payload, egress, .. }: Prediction<'_>) ->
             _ => {}
         }
     }
-    let body = match &payload.clone().into_chunks()[..] {
-        [length, element] if length.len() == size_of::<u32>() => element.clone(),
-        chunks => element(&chunks.concat().into()),
-    };
+    let body = input(payload);
     let mut headers = vec![(header::CONTENT_TYPE.to_string(), content_type.to_owned())];
     headers.extend(egress.stored());
     let target = format!("/v2/models/{}/predict?{}", params.model, query.join("&"));

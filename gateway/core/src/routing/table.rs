@@ -15,7 +15,7 @@ use lineside_gateway_upstream::{
     config::{Reason, RouteConfig, RoutingConfig, TargetConfig, UnsureMode},
     conform, unsure,
 };
-use lineside_wire::{ModelInfo, ModelName, ModelState, Task};
+use lineside_wire::{ModelInfo, ModelName, ModelState, Task, image_check::ImageLimits};
 
 use super::{Egress, Source, backoff::JobBackoff, catalog::Description};
 use crate::models;
@@ -35,6 +35,8 @@ pub(crate) struct Route {
     requests: Arc<AtomicU64>,
     /// This gateway's generations that the model's own nodes are running or have queued.
     edge_calls: Arc<AtomicU64>,
+    /// The limits that the model had when a node last served it.
+    image_limits: Arc<ArcSwapOption<ImageLimits>>,
 }
 
 /// Counts as one of a route's calls on the edge until it is dropped.
@@ -142,6 +144,7 @@ impl Route {
             edge: Arc::new(Source::edge()),
             requests: before.map(|route| Arc::clone(&route.requests)).unwrap_or_default(),
             edge_calls: before.map(|route| Arc::clone(&route.edge_calls)).unwrap_or_default(),
+            image_limits: before.map(|route| Arc::clone(&route.image_limits)).unwrap_or_default(),
         }
     }
 
@@ -175,7 +178,20 @@ impl Route {
         ready(models, self.model.as_str())
     }
 
+    /// The limits of the model's image check. They are remembered, since targets answer when its nodes are gone.
+    pub(crate) fn image_limits(&self, models: &[ModelInfo]) -> Option<ImageLimits> {
+        let known = self.image_limits.load().as_deref().copied();
+        let Some(own) = self.own(models) else { return known };
+        let limits = ImageLimits::of(own);
+        if limits != known {
+            self.image_limits.store(limits.map(Arc::new));
+        }
+        limits
+    }
+
     pub(super) fn status(&self, models: &[ModelInfo], has_jobs: bool) -> RouteStatus {
+        // Also learned here, which runs without any request.
+        self.image_limits(models);
         let status = |target: &Arc<Target>| {
             let counts = &target.counts;
             TargetStatus {

@@ -34,6 +34,8 @@ pub fn station_schemas() -> Value {
                 "camera": of("object", "The camera's health, for callers that may see the cluster."),
                 "plc": or_null("object", "The connection to the PLC, for callers that may see the cluster."),
                 "problems": texts("What is wrong now."),
+                "warnings": texts("What should be changed though it works."),
+                "image_check": or_null("boolean", "Whether its model has an image check."),
             },
         },
         "Inspection": {

@@ -49,6 +49,8 @@ impl Run {
             )
         })?;
         let outcome = &mut self.outcomes[at];
+        let reports = predictions.iter().filter_map(|prediction| prediction.image_check);
+        outcome.image_check = reports.max_by_key(|report| report.state);
         if bound.has_verdict {
             outcome.failed = predictions.iter().filter(|prediction| prediction.verdict != bound.pass).count();
         }

@@ -3,7 +3,7 @@
 //! What a file says of its size is looked at before memory is taken for its pixels, and a file that ends early is
 //! refused: the grey that a decoder fills the rest with would pass for a clean part.
 
-use std::io::Cursor;
+use std::{borrow::Cow, io::Cursor};
 
 use image::{
     DynamicImage, ExtendedColorType, ImageDecoder, ImageEncoder as _, Limits,
@@ -86,7 +86,8 @@ fn decode_file(file: &[u8]) -> Result<Raster<'_>, String> {
     limits.max_alloc = Some(DECODED_BYTES_MAX);
     if file.starts_with(b"\xff\xd8\xff") {
         let seen = jpeg_pixels(file)?;
-        let mut decoder = JpegDecoder::new(Cursor::new(file)).map_err(|error| broken("JPEG", &error))?;
+        let file = with_huffman_tables(file);
+        let mut decoder = JpegDecoder::new(Cursor::new(&*file)).map_err(|error| broken("JPEG", &error))?;
         fits(decoder.dimensions(), decoder.total_bytes())?;
         decoder.set_limits(limits).map_err(|error| broken("JPEG", &error))?;
         let (width, height) = decoder.dimensions();
@@ -194,6 +195,24 @@ fn jpeg_pixels(file: &[u8]) -> Result<Option<usize>, String> {
         }
     }
     Err(too_many_parts("JPEG", "segments"))
+}
+
+/// Many cameras leave out the standard tables of ITU-T T.81, annex K. The decoder supplies them after an AVI1 segment.
+fn with_huffman_tables(file: &[u8]) -> Cow<'_, [u8]> {
+    let mut at = 2;
+    loop {
+        at += match file.get(at..at + 4) {
+            Some([0xff, 0xff, ..]) => 1,
+            // The pixels begin.
+            Some([0xff, 0xda, ..]) => {
+                return [&file[..2], b"\xff\xe0\0\x08AVI1\0\0", &file[2..]].concat().into();
+            }
+            Some([0xff, marker, high, low]) if *marker != 0xc4 => {
+                2 + usize::from(u16::from_be_bytes([*high, *low]))
+            }
+            _ => return file.into(),
+        };
+    }
 }
 
 /// # Errors
@@ -351,6 +370,16 @@ pub(super) mod tests {
         assert_eq!(size(&turned(&lying, 6)), (8, 16));
         assert_eq!(size(&turned(&lying, 3)), (16, 8));
         assert_eq!(size(&turned(&lying, 99)), (16, 8), "nonsense turns nothing");
+    }
+
+    #[test]
+    fn jpeg_without_huffman_tables_has_the_standard_ones() {
+        let (mut whole, pixels) = (Vec::new(), Vec::from_iter((0..16 * 16 * 3).map(|at| (at * 7) as u8)));
+        JpegEncoder::new(&mut whole).write_image(&pixels, 16, 16, ExtendedColorType::Rgb8).unwrap();
+        let at = |marker: u8| whole.windows(2).position(|pair| pair == [0xff, marker]).unwrap();
+        let bare = [&whole[..at(0xc4)], &whole[at(0xda)..]].concat();
+        assert!(bare.len() + 400 < whole.len());
+        assert_eq!(decode(&bare, false).unwrap(), decode(&whole, false).unwrap());
     }
 
     #[test]

@@ -9,12 +9,12 @@
 use std::sync::Arc;
 
 use lineside_node_runtime::backend::RunError;
-use lineside_wire::{Limits, Tensor};
+use lineside_wire::{Limits, Tensor, image_check::ImageReport};
 
 use super::{
     DecodedImage, Options, Output, Predictor,
     geometry::Placement,
-    numbers, predictions,
+    image_check, numbers, predictions,
     resample::{THREAD_BYTES_MIN, bytes_read, in_parallel},
 };
 use crate::{TaskContext, TaskError};
@@ -41,6 +41,7 @@ pub(crate) struct Regions {
 struct Crop {
     inputs: Vec<Tensor>,
     placement: Placement,
+    checked: Option<ImageReport>,
 }
 
 impl Regions {
@@ -88,8 +89,12 @@ impl Predictor {
             };
             for ((region, crop), outputs) in group.iter().zip(&crops).zip(&outputs) {
                 let document = turn.finish(|| self.decode(outputs, &crop.placement, Options::default()));
-                let document = document
+                let mut document = document
                     .map_err(|reason| TaskError::Outputs(format!("for the region {region:?}, {reason}")))?;
+                // The pipeline decides what a failed check means, since another step may fail the part.
+                if let Some(report) = &crop.checked {
+                    image_check::append(&mut document, report);
+                }
                 bytes += (size_of::<u32>() + document.len()) as u64;
                 if u64::from(max) < bytes {
                     return Err(RunError::TooLarge { bytes, max }.into());
@@ -128,8 +133,10 @@ impl Predictor {
         let each = (threads / regions.len()).max(1);
         let mut crops: Vec<_> = regions.iter().map(|_| None).collect();
         in_parallel(regions.iter().zip(&mut crops), threads.min(regions.len()), |(region, crop)| {
-            let tensors = self.input.tensors(&image.crop(*region, self.input.is_gray()), each);
-            *crop = Some(tensors.map(|(inputs, placement)| Crop { inputs, placement }));
+            let raster = image.crop(*region, self.input.is_gray());
+            let checked = self.image_check.as_ref().map(|check| check.check(&raster));
+            let tensors = self.input.tensors(&raster, each);
+            *crop = Some(tensors.map(|(inputs, placement)| Crop { inputs, placement, checked }));
         });
         crops.into_iter().map(|crop| crop.expect("every item is visited")).collect()
     }

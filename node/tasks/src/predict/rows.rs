@@ -2,10 +2,14 @@
 
 use lineside_node_repository::settings::effective::{Row, Section, float, floats, open, row, written};
 
-use crate::{predict::settings::Predict, verdict::Verdict};
+use crate::{
+    predict::{image_check::ImageCheckSettings, settings::Predict},
+    verdict::Verdict,
+};
 
 pub(super) fn sections(predict: Option<&Predict>) -> Vec<Section> {
     let verdict = predict.and_then(|predict| predict.verdict.as_ref());
+    let image_check = predict.and_then(|predict| predict.image_check);
     vec![
         Section {
             name: "predict",
@@ -19,6 +23,13 @@ pub(super) fn sections(predict: Option<&Predict>) -> Vec<Section> {
             is_there: verdict.is_some(),
             about: "The verdict. The top label decides it; with a sigmoid or boxes, any label outside `ok`.",
             rows: self::verdict(verdict.unwrap_or(&Verdict::default())),
+        },
+        Section {
+            name: "predict.image_check",
+            is_there: image_check.is_some(),
+            about: "Limits for the image, in gray levels. Outside them, a pass becomes an error. \
+                    `lineside models limits` finds them.",
+            rows: self::image_check(image_check.unwrap_or_default()),
         },
     ]
 }
@@ -65,6 +76,7 @@ fn predict(predict: &Predict) -> Vec<Row> {
         heatmap_output: _,
         embedding: _,
         verdict: _,
+        image_check: _,
     } = predict;
     [geometry, pixels, scores, boxes, shapes].into_iter().flat_map(|rows| rows(predict)).collect()
 }
@@ -340,5 +352,17 @@ fn verdict(Verdict { ok, min_score, pass, fail }: &Verdict) -> Vec<Row> {
         ),
         row("pass", pass, "Verdict for a good part: 1 to 32 ASCII characters, without spaces."),
         row("fail", fail, "Verdict for all other parts."),
+    ]
+}
+
+fn image_check(settings: ImageCheckSettings) -> Vec<Row> {
+    let ImageCheckSettings { min_brightness, max_brightness, min_contrast, min_sharpness } = settings;
+    let limit =
+        |key, value: Option<f32>, example, about| open(key, value.and_then(float), "none", example, about);
+    vec![
+        limit("min_brightness", min_brightness, "90.0", "Below this mean, the image is too dark."),
+        limit("max_brightness", max_brightness, "200.0", "Above this mean, it is too bright."),
+        limit("min_contrast", min_contrast, "12.0", "Below this standard deviation, it has no contrast."),
+        limit("min_sharpness", min_sharpness, "4.0", "Below this strength of edges, it is out of focus."),
     ]
 }

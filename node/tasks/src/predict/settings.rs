@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::image_check::ImageCheckSettings;
 use crate::scores::Activation;
 use crate::verdict::Verdict;
 
@@ -48,6 +49,7 @@ pub(crate) struct Predict {
     pub(crate) embedding: Option<Embedding>,
     pub(crate) use_config: bool,
     pub(crate) verdict: Option<Verdict>,
+    pub(crate) image_check: Option<ImageCheckSettings>,
 }
 
 impl Default for Predict {
@@ -92,6 +94,7 @@ impl Default for Predict {
             embedding: None,
             use_config: true,
             verdict: None,
+            image_check: None,
         }
     }
 }

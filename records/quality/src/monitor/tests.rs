@@ -42,7 +42,7 @@ impl TestGateway {
 }
 
 fn part(verdict: Verdict) -> Part {
-    Part { version: Some(ModelVersion(1)), verdict, score: Some(0.9) }
+    Part { version: Some(ModelVersion(1)), verdict, score: Some(0.9), near_limit: None }
 }
 
 fn every(nth: usize, parts: usize) -> impl Iterator<Item = bool> {
@@ -126,7 +126,12 @@ fn model_total_includes_its_stations_and_forgets_after_an_hour() {
 fn scores_are_cumulative_buckets_and_labels_are_bounded() {
     let gateway = TestGateway::new();
     let observe = |model: &str, version, score| {
-        let part = Part { version: Some(ModelVersion(version)), verdict: Verdict::Nok, score: Some(score) };
+        let part = Part {
+            version: Some(ModelVersion(version)),
+            verdict: Verdict::Nok,
+            score: Some(score),
+            near_limit: None,
+        };
         gateway.quality.observe(model, part, gateway.now);
     };
     [0.5, 0.75, 500.0, f64::NAN].into_iter().for_each(|score| observe("weld", 1, score));

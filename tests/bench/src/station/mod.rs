@@ -3,9 +3,11 @@
 //! | case | beside what | wanted |
 //! |---|---|---|
 //! | from a PLC's trigger to its result | the same part's frame wait and inference | under 5 ms more at p99 |
+//! | the image check of 5 megapixels | none | under 2 ms |
 //! | predictions with recording | a member without | under 5 % less throughput |
 //! | searches in a million records | none | under 200 ms for the slowest filter |
 
+mod image_check;
 mod recording;
 mod search;
 mod trigger;
@@ -45,6 +47,7 @@ pub(crate) struct Args {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Case {
     Trigger,
+    ImageCheck,
     Recording,
     Search,
 }
@@ -65,10 +68,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let bench = Bench { args, binary: member::binary(args.lineside.clone())?, library, runtime };
-    for case in [Case::Trigger, Case::Recording, Case::Search] {
+    for case in [Case::Trigger, Case::ImageCheck, Case::Recording, Case::Search] {
         match case {
             _ if args.only.is_some_and(|only| only != case) => {}
             Case::Trigger => trigger::run(&bench)?,
+            Case::ImageCheck => image_check::run()?,
             Case::Recording => recording::run(&bench)?,
             Case::Search => search::run(&bench)?,
         }

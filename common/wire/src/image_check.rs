@@ -1,0 +1,229 @@
+//! Whether an image resembles those that a model was made for. Nodes check it, and gateways for a route's targets.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Fault, FaultCode, ModelInfo};
+
+/// How the message of a failed check begins. Its fault is `INVALID_PARAMS`, which earlier releases neither retry nor route.
+const FAILURE: &str = "the image check failed: ";
+
+/// A value is near a limit within this share of it.
+const NEAR: f32 = 0.1;
+
+/// Or within this share of the range of brightness, if that is less.
+const NEAR_OF_RANGE: f32 = 0.25;
+
+/// What an image is like, in gray levels.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Measures {
+    /// The mean.
+    pub brightness: f32,
+    /// The standard deviation of blocks of 4 by 4 pixels.
+    pub contrast: f32,
+    /// The root mean square of the second differences.
+    pub sharpness: f32,
+}
+
+/// The limits of an image check. The default accepts every image.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageLimits {
+    /// The lowest of each measure.
+    pub min: Measures,
+    /// The highest brightness.
+    pub max_brightness: f32,
+    /// Whether a pipeline also checks crops, which only running it can find.
+    pub checks_crops: bool,
+}
+
+/// The result of a check: the field `image_check` of a prediction.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ImageReport {
+    /// The image's measures.
+    #[serde(flatten)]
+    pub measures: Measures,
+    /// Where they lie.
+    pub state: CheckState,
+    /// Which limit is near or exceeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause: Option<Cause>,
+    /// The value of that limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit: Option<f32>,
+}
+
+/// Where an image's measures lie. A greater one is worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CheckState {
+    /// Well within the limits.
+    Passed,
+    /// Within them, but near one.
+    Near,
+    /// Outside them.
+    Failed,
+}
+
+/// What is wrong with an image.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[expect(missing_docs, reason = "each value is its own description")]
+pub enum Cause {
+    TooDark,
+    TooBright,
+    NoContrast,
+    OutOfFocus,
+}
+
+impl Default for ImageLimits {
+    fn default() -> Self {
+        Self { min: Measures::default(), max_brightness: Self::WHITE, checks_crops: false }
+    }
+}
+
+// Nodes reject a limit that is not a number.
+impl Eq for ImageLimits {}
+
+impl ImageLimits {
+    /// The highest gray level.
+    pub const WHITE: f32 = 255.0;
+
+    /// Those of a listed model.
+    #[must_use]
+    pub fn of(model: &ModelInfo) -> Option<Self> {
+        model.engine.as_ref()?.tasks.iter().find_map(|task| task.output.as_ref()?.image_check)
+    }
+
+    /// The limits that an image meets if it meets both.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        let min = Measures {
+            brightness: self.min.brightness.max(other.min.brightness),
+            contrast: self.min.contrast.max(other.min.contrast),
+            sharpness: self.min.sharpness.max(other.min.sharpness),
+        };
+        let max_brightness = self.max_brightness.min(other.max_brightness);
+        Self { min, max_brightness, checks_crops: self.checks_crops || other.checks_crops }
+    }
+
+    /// Compares an image's measures with them.
+    #[must_use]
+    pub fn check(&self, measures: Measures) -> ImageReport {
+        let Self { min, max_brightness: max, .. } = *self;
+        let of_range = (max - min.brightness) * NEAR_OF_RANGE;
+        // Towards white there is less and less room: a limit there lies close to its images.
+        let of_brightness = |limit: f32| (limit * NEAR).min(of_range).min((Self::WHITE - limit) / 2.0);
+        // Each with the room that is left, and the room below which it is near. Wrong light also spoils the later ones.
+        let rows = [
+            (
+                Cause::TooDark,
+                min.brightness,
+                measures.brightness - min.brightness,
+                of_brightness(min.brightness),
+            ),
+            (Cause::TooBright, max, max - measures.brightness, of_brightness(max)),
+            (Cause::NoContrast, min.contrast, measures.contrast - min.contrast, min.contrast * NEAR),
+            (Cause::OutOfFocus, min.sharpness, measures.sharpness - min.sharpness, min.sharpness * NEAR),
+        ];
+        let failed = rows.iter().find(|(_, _, room, _)| *room < 0.0).map(|row| (CheckState::Failed, row));
+        let near = || rows.iter().find(|(_, _, room, near)| room < near).map(|row| (CheckState::Near, row));
+        match failed.or_else(near) {
+            Some((state, &(cause, limit, ..))) => {
+                ImageReport { measures, state, cause: Some(cause), limit: Some(limit) }
+            }
+            None => ImageReport { measures, state: CheckState::Passed, cause: None, limit: None },
+        }
+    }
+}
+
+impl ImageReport {
+    /// The message of the fault that replaces a pass, if the check has failed.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        let (cause, limit) = self.cause.zip(self.limit).filter(|_| self.state == CheckState::Failed)?;
+        let Measures { brightness, contrast, sharpness } = self.measures;
+        let (measure, value, side, remedy) = match cause {
+            Cause::TooDark => ("brightness", brightness, "min", "the light and the exposure"),
+            Cause::TooBright => ("brightness", brightness, "max", "the light and the exposure"),
+            Cause::NoContrast => ("contrast", contrast, "min", "that the camera sees the part"),
+            Cause::OutOfFocus => ("sharpness", sharpness, "min", "the focus, and that the lens is clean"),
+        };
+        Some(format!(
+            "{FAILURE}{}: {measure} is {value}, and {side}_{measure} is {limit}; check {remedy}",
+            cause.words()
+        ))
+    }
+}
+
+impl Cause {
+    /// All of them.
+    pub const ALL: [Self; 4] = [Self::TooDark, Self::TooBright, Self::NoContrast, Self::OutOfFocus];
+
+    /// For a person.
+    #[must_use]
+    pub const fn words(self) -> &'static str {
+        match self {
+            Self::TooDark => "too dark",
+            Self::TooBright => "too bright",
+            Self::NoContrast => "no contrast",
+            Self::OutOfFocus => "out of focus",
+        }
+    }
+
+    /// The cause in an error's message, if it is that of a failed check.
+    #[must_use]
+    pub fn of_message(message: &str) -> Option<Self> {
+        let rest = message.strip_prefix(FAILURE)?;
+        Self::ALL.into_iter().find(|cause| rest.starts_with(cause.words()))
+    }
+}
+
+/// The cause, if this is the fault of a failed check.
+#[must_use]
+pub fn failure_cause(fault: &Fault) -> Option<Cause> {
+    Cause::of_message(&fault.message).filter(|_| fault.code == FaultCode::InvalidParams)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: ImageLimits = ImageLimits {
+        min: Measures { brightness: 100.0, contrast: 10.0, sharpness: 4.0 },
+        max_brightness: 200.0,
+        checks_crops: false,
+    };
+
+    fn check(
+        limits: ImageLimits,
+        [brightness, contrast, sharpness]: [f32; 3],
+    ) -> (CheckState, Option<Cause>) {
+        let report = limits.check(Measures { brightness, contrast, sharpness });
+        let fault = report.failure().map(|message| Fault::new(FaultCode::InvalidParams, message));
+        let failed = report.cause.filter(|_| report.state == CheckState::Failed);
+        assert_eq!(fault.as_ref().and_then(failure_cause), failed);
+        (report.state, report.cause)
+    }
+
+    #[test]
+    fn each_limit_is_near_before_it_fails() {
+        assert_eq!(check(LIMITS, [150.0, 11.0, 4.5]), (CheckState::Passed, None));
+        for (cause, near, failed) in [
+            (Cause::TooDark, [100.0, 20.0, 8.0], [99.9, 0.0, 0.0]),
+            (Cause::TooBright, [181.0, 20.0, 8.0], [200.1, 0.0, 0.0]),
+            (Cause::NoContrast, [150.0, 10.9, 8.0], [101.0, 9.9, 0.0]),
+            (Cause::OutOfFocus, [150.0, 20.0, 4.3], [101.0, 20.0, 3.9]),
+        ] {
+            assert_eq!(check(LIMITS, near), (CheckState::Near, Some(cause)));
+            assert_eq!(check(LIMITS, failed), (CheckState::Failed, Some(cause)));
+        }
+    }
+
+    #[test]
+    fn middle_of_a_narrow_range_and_an_absent_limit_are_never_near() {
+        assert_eq!(check(ImageLimits { max_brightness: 110.0, ..LIMITS }, [105.0, 20.0, 8.0]).1, None);
+        for level in [0.0, 255.0] {
+            assert_eq!(check(ImageLimits::default(), [level, 0.0, 0.0]).1, None);
+        }
+    }
+}

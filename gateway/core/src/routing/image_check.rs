@@ -1,0 +1,94 @@
+//! Keeps a route's targets from passing an image that the model's own image check has not accepted.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lineside_client::InferReply;
+use lineside_wire::{
+    Executed, Fault, FaultCode, PayloadBuilder,
+    image_check::{CheckState, ImageLimits, ImageReport},
+};
+use serde::Deserialize;
+use tokio::time::timeout_at;
+
+use super::{
+    Attempt, Target,
+    escalation::{document, input},
+};
+use crate::{
+    errors::invalid,
+    observe::{self, Verdict, Words},
+    worker_pool,
+};
+
+/// The check of a request that the edge has not answered.
+pub(crate) struct StandInCheck {
+    /// `None` once the image has passed.
+    limits: Option<ImageLimits>,
+    checks_crops: bool,
+}
+
+impl StandInCheck {
+    pub(crate) fn new(limits: Option<ImageLimits>) -> Self {
+        Self { limits, checks_crops: limits.is_some_and(|limits| limits.checks_crops) }
+    }
+
+    /// Checks the image in this process, before it is sent to a target.
+    pub(crate) async fn before(
+        &mut self,
+        attempt: Attempt<'_>,
+        payload: &PayloadBuilder,
+    ) -> Result<(), Fault> {
+        let Some(limits) = self.limits.take() else { return Ok(()) };
+        let (cluster, image) = (Arc::clone(&attempt.gateway.cluster), input(payload));
+        // Always in the pool: a small file can hold a large image.
+        let measured = worker_pool::run(usize::MAX, move || cluster.measure_image(&image));
+        let late =
+            |_| Fault::new(FaultCode::DeadlineExceeded, "the request timed out before its image was checked");
+        let measures = timeout_at(attempt.deadline, measured).await.map_err(late)?.map_err(invalid)?;
+        limits.check(measures).failure().map_or(Ok(()), |failure| Err(invalid(failure)))
+    }
+
+    /// Rejects a target's pass where a check of crops is missing.
+    pub(crate) async fn after(
+        &self,
+        attempt: Attempt<'_>,
+        target: &Target,
+        reply: &InferReply,
+    ) -> Result<(), Fault> {
+        if !self.checks_crops {
+            return Ok(());
+        }
+        let (document, models) = (document(reply), attempt.gateway.models_for(attempt.route.model.as_str()));
+        let (name, version) = (attempt.route.model.clone(), reply.result.version);
+        let may_pass = worker_pool::run(document.len(), move || {
+            let (words, mut may_pass) = (Words::of(&models, name.as_str(), version), false);
+            let read = observe::each_part(&document, |part, _| {
+                may_pass |= !matches!(part.verdict(&words, false), Verdict::Nok | Verdict::None);
+            });
+            may_pass || read.is_err()
+        });
+        if !may_pass.await {
+            return Ok(());
+        }
+        let text = format!(
+            "{} passes the part, but that does not count: the pipeline {} checks the images of crops, and could not run here",
+            target.name, attempt.route.model
+        );
+        Err(Fault { executed: Executed::Yes, ..Fault::new(FaultCode::InferenceFailed, text) })
+    }
+}
+
+/// Whether a prediction says that its image has failed the check.
+pub(super) async fn has_failed(prediction: Bytes) -> bool {
+    #[derive(Deserialize)]
+    struct Checked {
+        image_check: ImageReport,
+    }
+
+    worker_pool::run(prediction.len(), move || {
+        serde_json::from_slice(&prediction)
+            .is_ok_and(|Checked { image_check }| image_check.state == CheckState::Failed)
+    })
+    .await
+}
