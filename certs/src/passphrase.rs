@@ -85,6 +85,14 @@ pub(crate) fn seal(secret: &str, passphrase: &str) -> String {
 
 /// Reads a secret that [`seal`] sealed.
 pub(crate) fn open(content: &str, passphrase: &str) -> Result<Zeroizing<String>, SealError> {
+    match open_exactly(content, passphrase) {
+        // Earlier releases took a file's byte order mark for a part of its passphrase.
+        Err(SealError::Wrong) => open_exactly(content, &Zeroizing::new(["\u{feff}", passphrase].concat())),
+        opened => opened,
+    }
+}
+
+fn open_exactly(content: &str, passphrase: &str) -> Result<Zeroizing<String>, SealError> {
     let damaged = |text: &str| SealError::Damaged(text.to_owned());
     if is_newer(content) {
         return Err(SealError::Newer);

@@ -43,7 +43,9 @@ pub fn read_passphrase(file: &Path) -> Result<Zeroizing<String>, PassphraseFileE
     if bytes.len() > BYTES_MAX {
         return Err(PassphraseFileError::TooLong);
     }
-    let text = std::str::from_utf8(&bytes).map_err(|_| PassphraseFileError::NoText)?;
+    let text = lineside_disk::text::decode(std::mem::take(&mut *bytes));
+    let text = Zeroizing::new(text.map_err(|_| PassphraseFileError::NoText)?);
+    // Less is removed than from a password: a key that was encrypted with this very text must stay readable.
     match text.trim_end_matches(['\r', '\n']) {
         "" => Err(PassphraseFileError::Empty),
         passphrase => Ok(Zeroizing::new(passphrase.to_owned())),
@@ -69,6 +71,8 @@ mod tests {
         for text in ["four plain short words", "four plain short words\n", "four plain short words\r\n\n"] {
             assert_eq!(*read(text.as_bytes(), 0o600).unwrap(), "four plain short words");
         }
+        assert_eq!(*read(b"\xef\xbb\xbfword\r\n", 0o600).unwrap(), "word");
+        assert_eq!(*read(b"\xff\xfeo\0k\0\r\0\n\0", 0o600).unwrap(), "ok");
         assert_eq!(*read(b"two\nlines\n", 0o400).unwrap(), "two\nlines");
         assert_eq!(read(&[b'x'; BYTES_MAX], 0o600).unwrap().len(), BYTES_MAX);
     }
@@ -77,7 +81,7 @@ mod tests {
     fn what_cannot_be_a_passphrase_is_refused_with_the_reason() {
         let refused = |text: &[u8], mode| read(text, mode).unwrap_err().to_string();
         assert!(refused(&[b'x'; BYTES_MAX + 1], 0o600).contains("longer"));
-        assert!(refused(&[0xff, 0xfe], 0o600).contains("not UTF-8"));
+        assert!(refused(&[0xff, 0xfd], 0o600).contains("not UTF-8"));
         assert!(refused(b"\r\n", 0o600).contains("empty"));
         assert!(refused(b"four plain short words", 0o640).contains("chmod 600"));
         let missing = read_passphrase(Path::new("/no/such/file")).unwrap_err();

@@ -18,8 +18,8 @@ use super::web_provider;
 /// # Errors
 /// The file cannot be read, or has no certificate.
 pub fn device_client_config(file: &Path) -> io::Result<ClientConfig> {
-    let pinned = CertificateDer::pem_file_iter(file).map_err(io::Error::other)?.filter_map(Result::ok);
-    let pinned = Vec::from_iter(pinned);
+    let pem = lineside_disk::secret::read_pem(file)?;
+    let pinned: Vec<_> = CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok).collect();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(pinned.iter().cloned());
     let issued = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), web_provider()).build();

@@ -28,8 +28,8 @@ pub fn system_roots() -> Option<PathBuf> {
 /// The file cannot be read.
 pub fn outside_client_config(roots: &Path) -> io::Result<Arc<ClientConfig>> {
     let mut trusted = RootCertStore::empty();
-    let certificates = CertificateDer::pem_file_iter(roots).map_err(io::Error::other)?;
-    trusted.add_parsable_certificates(certificates.filter_map(Result::ok));
+    let pem = lineside_disk::secret::read_pem(roots)?;
+    trusted.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).filter_map(Result::ok));
     let config = ClientConfig::builder_with_provider(web_provider()).with_safe_default_protocol_versions();
     let config = config.map_err(io::Error::other)?;
     Ok(Arc::new(config.with_root_certificates(trusted).with_no_client_auth()))

@@ -3,8 +3,6 @@
 mod banner;
 
 use std::{
-    fs::File,
-    io::{ErrorKind, Read as _},
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::Command,
@@ -13,6 +11,7 @@ use std::{
 
 use clap::Args;
 use lineside_certs::Token;
+use lineside_disk::secret::{self, SecretError};
 use lineside_gateway::LogControl;
 
 use crate::{
@@ -24,9 +23,6 @@ use crate::{
     output,
 };
 use banner::StartupBanner;
-
-/// What is read of `--join-file`: many times a token's length.
-const TOKEN_FILE_BYTES_MAX: u64 = 16 << 10;
 
 /// Flags of every member.
 #[derive(Clone, Debug, Args)]
@@ -262,21 +258,20 @@ pub(super) fn token(text: &str) -> Result<Token, Failure> {
 
 /// Reads the token of `--join-file`, which may hold the whole command that `lineside token create` printed.
 fn token_in(file: &Path) -> Result<Option<Token>, Failure> {
-    let mut text = String::new();
-    match File::open(file).and_then(|file| file.take(TOKEN_FILE_BYTES_MAX).read_to_string(&mut text)) {
-        Ok(_) => {
+    match secret::read(file) {
+        Ok(text) => {
             let after_flag = text.split_whitespace().skip_while(|word| *word != "--join").nth(1);
             token(after_flag.unwrap_or(&text)).map(Some)
         }
         // A used token is deleted, and its member still has to restart. One without an identity fails later.
-        Err(error) if error.kind() == ErrorKind::NotFound => {
+        Err(SecretError::Missing) => {
             output::note(format_args!("note: {} does not exist: starting without a token", file.display()));
             Ok(None)
         }
         Err(error) => Err(Failure::new(
             Exit::Usage,
             format!("cannot read the token in {}", file.display()),
-            error,
+            format!("it {error}"),
             "give --join-file a text file that this user can read",
         )),
     }

@@ -16,6 +16,7 @@
 pub mod cut;
 mod owner;
 mod private;
+pub mod secret;
 #[cfg(test)]
 mod tests;
 pub mod text;

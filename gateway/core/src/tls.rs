@@ -136,7 +136,7 @@ impl WebTls {
         let failed =
             |path: &Path, reason: String| WebTlsError::File { path: path.display().to_string(), reason };
         let bytes = |path: &Path| {
-            std::fs::read(path).map_err(|error| {
+            lineside_disk::secret::read_pem(path).map_err(|error| {
                 let hint = "check the path, and that this user may read it";
                 failed(path, format!("it cannot be read ({error}); {hint}"))
             })

@@ -19,9 +19,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long that request waits for the disk before it uses the old contents.
 const REFRESH_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// Longest key file. Servers take no longer header.
-const KEY_BYTES_MAX: u64 = 16 << 10;
-
 /// Longest quotation of an upstream's text, so that a fault has room for several targets' errors.
 const QUOTE_CHARS_MAX: usize = 400;
 
@@ -140,9 +137,7 @@ fn unusable(problem: &str) -> CallFailure {
 }
 
 fn read_key(file: &Path) -> Result<HeaderValue, String> {
-    let bytes =
-        lineside_disk::read(file, KEY_BYTES_MAX).map_err(|error| format!("cannot be read: {error}"))?;
-    let text = lineside_disk::text::decode(bytes.ok_or("does not exist")?).map_err(|_| "is not text")?;
+    let text = lineside_disk::secret::read(file).map_err(|error| error.to_string())?;
     let key = text.trim();
     let is_key = !key.is_empty() && key.bytes().all(|byte| byte.is_ascii_graphic());
     let value = HeaderValue::try_from(format!("Bearer {key}")).ok().filter(|_| is_key);

@@ -4,6 +4,7 @@ use std::{io, path::Path, sync::Arc};
 
 use http::Uri;
 use lineside_certs::{outside_client_config, system_roots};
+use lineside_disk::secret;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -18,9 +19,6 @@ use tokio_rustls::{
 };
 
 use crate::BrokerConfig;
-
-/// Longest file with a password.
-const PASSWORD_BYTES_MAX: u64 = 4096;
 
 /// What bytes go over, encrypted or not.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
@@ -91,9 +89,11 @@ impl Server {
 /// Reads a client certificate and its key, at each connection: a renewed one needs no restart.
 fn identity(certificate: &Path, key: &Path, tls: &ClientConfig) -> Result<CertifiedKey, String> {
     let (cert_file, key_file) = (certificate.display(), key.display());
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let chain = secret::read_pem(certificate).map_err(|error| format!("cert_file {cert_file}: {error}"))?;
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&chain).collect();
     let chain = chain.map_err(|error| format!("cert_file {cert_file}: {error}"))?;
-    let key = PrivateKeyDer::from_pem_file(key)
+    let key = secret::read_pem(key).map_err(|error| format!("key_file {key_file}: {error}"))?;
+    let key = PrivateKeyDer::from_pem_slice(&key)
         .map_err(|error| format!("key_file {key_file} must hold an unencrypted key in PEM: {error}"))?;
     CertifiedKey::from_der(chain, key, tls.crypto_provider()).map_err(|error| {
         format!("cert_file {cert_file} is not a PEM certificate for key_file {key_file}: {error}")
@@ -126,11 +126,7 @@ fn decoded(part: &str) -> String {
 /// The password in a file, without the line's end. It is read at each connection: a new one needs no restart.
 pub(crate) fn password(file: Option<&Path>) -> Result<String, String> {
     let Some(file) = file else { return Ok(String::new()) };
-    let read = lineside_disk::read(file, PASSWORD_BYTES_MAX).map_err(|error| error.to_string());
-    let read = read.and_then(|read| read.ok_or_else(|| "it is not there".to_owned()));
-    let text = read.and_then(|read| String::from_utf8(read).map_err(|_| "it is not UTF-8 text".to_owned()));
-    text.map(|text| text.trim_end_matches(['\r', '\n']).to_owned())
-        .map_err(|why| format!("password_file {}: {why}", file.display()))
+    secret::read(file).map_err(|why| format!("password_file {} {why}", file.display()))
 }
 
 #[cfg(test)]
@@ -170,7 +166,7 @@ mod tests {
     fn a_password_is_the_line_of_its_file() {
         let home = tempfile::tempdir().unwrap();
         let file = home.path().join("password");
-        assert!(password(Some(&file)).unwrap_err().contains("not there"));
+        assert!(password(Some(&file)).unwrap_err().contains("does not exist"));
         std::fs::write(&file, " geheim \n").unwrap();
         assert_eq!(password(Some(&file)).unwrap(), " geheim ");
         assert_eq!(password(None).unwrap(), "");

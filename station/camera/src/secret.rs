@@ -1,14 +1,9 @@
 //! The login of a camera, and how it stays out of texts.
 
-use std::{fs::File, io::Read as _};
-
 use lineside_http::Url;
 use percent_encoding::percent_decode_str;
 
 use crate::{CameraConfig, CameraError};
-
-/// Most bytes read from a password file, which may be a device by mistake.
-const PASSWORD_BYTES_MAX: u64 = 1024;
 
 /// What precedes a secret behind the host: cameras take their password in the query, and some in the path.
 const SECRET_MARKS: [&str; 3] = ["?", "password=", "pwd="];
@@ -45,12 +40,8 @@ impl Login {
     /// Moves the login out of the URL, or reads that of the settings.
     pub(crate) fn take(url: &mut Url, config: &CameraConfig) -> Result<Option<Self>, CameraError> {
         if let (Some(user), Some(path)) = (&config.user, &config.password_file) {
-            let mut text = String::new();
-            File::open(path)
-                .and_then(|file| file.take(PASSWORD_BYTES_MAX).read_to_string(&mut text))
-                .map_err(|error| {
-                    CameraError::Down(format!("cannot read camera_password_file {}: {error}", path.display()))
-                })?;
+            let text = lineside_disk::secret::read(path)
+                .map_err(|why| CameraError::Down(format!("camera_password_file {} {why}", path.display())))?;
             let password = text.lines().next().unwrap_or_default().to_owned();
             return Ok(Some(Self { user: user.clone(), password }));
         }

@@ -35,9 +35,6 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 /// Tries of a connection that broke. One that nobody holds any more goes on with them until it has found a server.
 const TRIES_MAX: usize = 20;
 
-/// Longest file with a password.
-const PASSWORD_BYTES_MAX: u64 = 4096;
-
 /// How long servers know a message that is sent again.
 const KNOWN_FOR: Duration = Duration::from_secs(120);
 
@@ -337,11 +334,9 @@ fn password(from: Option<&Password>) -> Result<Option<String>, String> {
         Some(Password::Value(secret)) => return Ok(Some(secret.as_str().to_owned())),
         Some(Password::File(file)) => file,
     };
-    let read = lineside_disk::read(file, PASSWORD_BYTES_MAX).map_err(|error| error.to_string());
-    let read = read.and_then(|read| read.ok_or_else(|| "it is not there".to_owned()));
-    let text = read.and_then(|read| String::from_utf8(read).map_err(|_| "it is not UTF-8 text".to_owned()));
-    text.map(|text| Some(text.trim_end_matches(['\r', '\n']).to_owned()))
-        .map_err(|why| format!("jobs.nats_password_file {}: {why}", file.display()))
+    lineside_disk::secret::read(file)
+        .map(Some)
+        .map_err(|why| format!("jobs.nats_password_file {} {why}", file.display()))
 }
 
 #[cfg(test)]
