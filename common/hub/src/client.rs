@@ -13,8 +13,8 @@ const REDIRECTS_MAX: usize = 10;
 /// Most retries in a row that bring no new byte. Their pauses bridge 15 s, and a person waits for the error.
 const RETRIES_MAX: u32 = 4;
 
-/// Longest pause that a server can ask for.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// Longest pause that a server can ask for: Hugging Face counts requests in windows of five minutes.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
 /// What happens during a download.
 #[derive(Debug)]
@@ -157,9 +157,27 @@ impl Response {
             (401, _) if is_about_token => HubError::InvalidToken,
             // A CDN's rejection says nothing about the repository.
             (401 | 403 | 404, _) if is_endpoint => HubError::NoAccess(status),
-            _ => HubError::Status { status, retry_after: retry_after(self.inner.headers()), host: self.host },
+            (code, _) => {
+                // Every response has that header, also an error that has another cause.
+                let reset = self.header("ratelimit").filter(|_| code == 429).and_then(rate_limit_reset);
+                HubError::Status {
+                    status,
+                    retry_after: retry_after(self.inner.headers()).or(reset),
+                    host: self.host,
+                }
+            }
         }
     }
+}
+
+/// The time until a spent quota returns, from a `RateLimit` header such as `"api";r=0;t=55`.
+fn rate_limit_reset(header: &str) -> Option<Duration> {
+    let number = |policy: &str, name: &str| {
+        policy.split(';').find_map(|pair| pair.trim().strip_prefix(name)?.parse::<u64>().ok())
+    };
+    let spent =
+        header.split(',').filter(|policy| number(policy, "r=").is_none_or(|remaining| remaining == 0));
+    spent.filter_map(|policy| number(policy, "t=")).max().map(Duration::from_secs)
 }
 
 #[cfg(test)]
@@ -173,5 +191,13 @@ mod tests {
         for location in [None, Some("http://hub.invalid/c"), Some("file:///c")] {
             assert!(redirect(&from, location).is_err(), "{location:?}");
         }
+    }
+
+    #[test]
+    fn the_pause_is_that_of_the_quota_which_is_spent() {
+        let seconds = |header| rate_limit_reset(header).map(|pause| pause.as_secs());
+        assert_eq!(seconds(r#""api";r=0;t=55"#), Some(55));
+        assert_eq!(seconds(r#""daily";r=9;t=9000, "api"; t=7; r=0"#), Some(7));
+        assert_eq!(seconds("soon"), None);
     }
 }
