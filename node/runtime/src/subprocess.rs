@@ -12,7 +12,7 @@ use std::{
 };
 
 use lineside_node_repository::clipped;
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process_group, setrlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process_group, setrlimit};
 use tokio::time::Instant;
 
 use crate::memory::written_bytes;
@@ -102,18 +102,24 @@ impl Drop for Subprocess {
 /// Limits the process that calls it, which has nothing else to do: its time on so many cores, and what it may take of memory
 /// beyond what it has.
 pub fn limit_itself(time_max: Duration, cores: usize, memory_max: Option<u64>) -> io::Result<()> {
-    let both = |value: u64| Rlimit { current: Some(value), maximum: Some(value) };
-    setrlimit(Resource::Core, both(0))?;
+    lower_limit(Resource::Core, 0, 0)?;
     // What it took until now is less than a second. The first is a signal that says what it is, the second one that means
     // anything.
     let seconds = time_max.as_secs().saturating_add(1).saturating_mul(cores as u64);
-    setrlimit(Resource::Cpu, Rlimit { current: Some(seconds), maximum: Some(seconds.saturating_add(1)) })?;
+    lower_limit(Resource::Cpu, seconds, seconds.saturating_add(1))?;
     if let Some(memory_max) = memory_max {
         // What it may write to, and not its addresses: allocators reserve gibibytes of those and use a few.
         let own = written_bytes().unwrap_or_default();
-        setrlimit(Resource::Data, both(own.saturating_add(memory_max)))?;
+        let bytes = own.saturating_add(memory_max);
+        lower_limit(Resource::Data, bytes, bytes)?;
     }
     Ok(())
+}
+
+/// Keeps a hard limit that is lower already, as from `ulimit` or systemd: a process may not raise it.
+fn lower_limit(resource: Resource, soft: u64, hard: u64) -> io::Result<()> {
+    let hard = hard.min(getrlimit(resource).maximum.unwrap_or(u64::MAX));
+    Ok(setrlimit(resource, Rlimit { current: Some(soft.min(hard)), maximum: Some(hard) })?)
 }
 
 /// What a process says of itself, as it comes.
