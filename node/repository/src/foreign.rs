@@ -134,6 +134,11 @@ pub fn is_gguf(path: impl AsRef<OsStr>) -> bool {
     ends_with(&path.as_ref().to_string_lossy(), GGUF_ENDING)
 }
 
+/// Whether a file is the image encoder that llama.cpp keeps beside a language model, which serves text without it.
+pub(crate) fn is_projector(name: &str) -> bool {
+    is_gguf(name) && name.to_ascii_lowercase().contains("mmproj")
+}
+
 /// Whether a file's name is that of a WebAssembly module.
 pub(crate) fn is_wasm(name: &str) -> bool {
     ends_with(name, ".wasm")

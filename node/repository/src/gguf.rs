@@ -34,7 +34,7 @@ use serde::{Deserialize, Serialize};
 
 pub use cache::{ConvertedModel, convert, discard_unused, forget};
 
-use crate::foreign::{is_gguf, is_model};
+use crate::foreign::{is_gguf, is_model, is_projector};
 
 use architecture::{Architecture, quantization};
 use header::Header;
@@ -47,7 +47,7 @@ pub(crate) fn file_in(folder: &Path) -> Option<PathBuf> {
     let names = fs::read_dir(folder).ok()?.flatten().map(|entry| entry.file_name());
     let mut models = names.filter(|name| {
         let name = name.to_string_lossy();
-        is_model(&name) && !name.starts_with('.')
+        is_model(&name) && !name.starts_with('.') && !is_projector(&name)
     });
     match (models.next(), models.next()) {
         (Some(only), None) if is_gguf(&only) => Some(only.into()),

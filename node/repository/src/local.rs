@@ -14,7 +14,7 @@ use crate::{
 };
 use crate::{
     export::{DESCRIPTIONS, Export, folder_of_graph, is_module},
-    foreign::{Foreign, is_gguf, is_model, is_wasm},
+    foreign::{Foreign, is_gguf, is_model, is_projector, is_wasm},
     format::{SHARED_PIPELINE, SIGNATURES, has_model_file, pipeline_stamps, shared_files},
     language_model::{TEMPLATE, TOKENIZER, TOKENIZER_CONFIG, defect_in, graph_in},
     scan::{head, scan, scan_gguf},
@@ -207,6 +207,7 @@ impl LocalVersion {
         }
         let wanted = format!("version/{MODEL_FILE}");
         if !files.contains_key(&wanted) && graph_in(path).is_none() {
+            files.retain(|path, _| !is_projector(path));
             let mut models: Vec<_> = files.keys().filter(|path| is_model(path)).cloned().collect();
             if models.is_empty() {
                 models.extend(files.keys().filter(|path| is_wasm(path)).cloned());
