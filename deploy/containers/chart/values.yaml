@@ -11,6 +11,10 @@ caHost: ""
 # The Secret with the join tokens. A token admits one member, so each key is a node's name.
 tokenSecret: lineside-tokens
 
+# Name each member after its node. A member's name has at most 48 characters: if a node's is longer, set this to false,
+# and the members take the first 48 characters of their host names.
+nameFromNode: true
+
 # The nodes that run a member.
 nodeSelector:
   lineside: member

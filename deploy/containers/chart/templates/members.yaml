@@ -63,7 +63,9 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args:
             - up
+            {{- if .Values.nameFromNode }}
             - --name=$(NODE_NAME)
+            {{- end }}
             - --http=0.0.0.0:{{ .Values.httpPort }}
             {{- if eq $component "member" }}
             - --join-file=/etc/lineside-tokens/$(NODE_NAME)
