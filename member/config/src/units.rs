@@ -26,12 +26,12 @@ const SIZES_WRITTEN: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size(pub u64);
 
-/// Reads `250ms`; `None` without a unit, with a fraction, or beyond what a `u64` of microseconds holds.
+/// Reads `250ms` or `1.5s`, rounded down to a microsecond; `None` without a unit, or beyond what a `u64` of microseconds holds.
 pub fn read_time(text: &str) -> Option<Duration> {
     read(text, &TIMES).map(Duration::from_micros)
 }
 
-/// Reads `64MiB`; `None` without a unit, with a fraction, or beyond a `u64`.
+/// Reads `64MiB` or `1.5GiB`, rounded down to a byte; `None` without a unit, or beyond a `u64`.
 pub(crate) fn read_size(text: &str) -> Option<Size> {
     read(text, &SIZES).map(Size)
 }
@@ -47,11 +47,14 @@ pub(crate) fn write_size(size: Size) -> String {
 }
 
 fn read(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let digits = text.find(|c: char| !c.is_ascii_digit())?;
+    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.')?;
     let (number, unit) = text.split_at(digits);
     let unit = unit.trim_start();
     let (_, factor) = units.iter().find(|(name, _)| *name == unit)?;
-    number.parse::<u64>().ok()?.checked_mul(*factor)
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
+    let scale = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+    let part = u128::from(fraction.parse::<u64>().ok()?) * u128::from(*factor) / scale;
+    whole.parse::<u64>().ok()?.checked_mul(*factor)?.checked_add(part.try_into().ok()?)
 }
 
 fn write(value: u64, units: &[(&str, u64)], of_nothing: &str) -> String {
@@ -75,6 +78,8 @@ mod tests {
         assert_eq!(read_time("2m"), Some(Duration::from_secs(120)));
         assert_eq!(read_time("1h"), Some(Duration::from_secs(3600)));
         assert_eq!(read_time("0s"), Some(Duration::ZERO));
+        assert_eq!(read_time("1.5s"), Some(Duration::from_millis(1500)));
+        assert_eq!(read_time("0.025h"), Some(Duration::from_secs(90)));
     }
 
     #[test]
@@ -82,13 +87,25 @@ mod tests {
         assert_eq!(read_size("64MiB"), Some(Size(64 << 20)));
         assert_eq!(read_size("1GB"), Some(Size(1_000_000_000)));
         assert_eq!(read_size("512B"), Some(Size(512)));
+        assert_eq!(read_size("1.5GiB"), Some(Size(3 << 29)));
     }
 
     #[test]
     fn the_invalid_neighbours_are_refused() {
-        for text in
-            ["", "5", "s", "-5s", "1.5s", "5sec", "5S", "99999999999999999999s", "18446744073709551615h"]
-        {
+        for text in [
+            "",
+            "5",
+            "s",
+            "-5s",
+            "1.s",
+            ".5s",
+            "1.5.5s",
+            "1,5s",
+            "5sec",
+            "5S",
+            "99999999999999999999s",
+            "18446744073709551615h",
+        ] {
             assert_eq!(read_time(text), None, "{text:?}");
         }
         for text in ["", "64", "MiB", "64mib", "64M", "-1B", "99999999999999GiB"] {
