@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 
 use crate::{
     args::SettingsArgs,
-    config::{Config, LoadedConfig, Style, load_file, sample, show_json, show_text},
+    config::{LoadedConfig, Style, load_file, sample, show_json, show_text},
     exit::{Exit, Failure, Outcome},
     output::{self, Format, FormatArgs},
 };
@@ -84,11 +84,7 @@ fn check(args: CheckArgs) -> Outcome {
 }
 
 fn show(args: ShowArgs) -> Outcome {
-    let loaded = if args.default {
-        LoadedConfig { config: Config::default(), origins: std::collections::BTreeMap::new() }
-    } else {
-        args.settings.load(Vec::new())?
-    };
+    let loaded = if args.default { LoadedConfig::default() } else { args.settings.load(Vec::new())? };
     match args.format.output {
         Format::Json => output::json(&show_json(&loaded))?,
         Format::Table if args.default => output::data(sample())?,

@@ -61,7 +61,7 @@ pub enum Mistake {
         /// Where it was found.
         place: Origin,
         /// The setting, as `section.name`.
-        key: &'static str,
+        key: String,
         /// What does not fit.
         why: String,
         /// What to change.

@@ -1,6 +1,6 @@
 //! The table of settings: one row per key.
 
-use std::{net::SocketAddr, ops::RangeInclusive, time::Duration};
+use std::{net::SocketAddr, ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use lineside_certs::WebName;
 use lineside_gateway::{Network, is_origin_pattern};
@@ -195,8 +195,8 @@ docs/reference/data-directory.md."
     member.advertise: "an IP address that others can reach, with an optional port, or \"auto\""
         via |raw| read_or_auto(raw, read_member_address),
         if |advertise: &Option<SocketAddr>| advertise.is_none_or(|address| !address.ip().is_unspecified() && address.port() != 0);
-    "Address that other members connect to. \"auto\" is the first usable interface, which can be wrong with
-several networks, containers or port forwarding. Flag: `--advertise`."
+    "Address that other members connect to. \"auto\" offers the address of every network card. Set it behind
+port forwarding, or to use one network only. Flag: `--advertise`."
     member.seeds: "a list of IP addresses with optional ports, for example [\"192.168.1.20:7443\"]"
         via |raw| read_list(raw, read_member_address),
         if |seeds: &Vec<SocketAddr>| seeds.iter().all(|seed| !seed.ip().is_unspecified() && seed.port() != 0);
@@ -223,6 +223,10 @@ process."
     member.labels: "a list of at most 32 labels, for example [\"line=4\", \"gpu=yes\"]",
         if |labels: &Vec<String>| labels.len() <= LABELS_MAX && labels.iter().all(|label| is_label(label));
     "Labels for model placement and pushed settings."
+    member.secret_dirs: "a list of absolute directories, for example [\"/etc/lineside/secrets\"]",
+        if |directories: &Vec<PathBuf>| directories.iter().all(|directory| directory.is_absolute());
+    "Directories besides `secrets/` whose files pushed settings may name. A push can have their content
+sent to any address. This key cannot be pushed."
     node.models: "a directory, or \"auto\"";
     "The model repository, with `NAME/VERSION/model.onnx` or `NAME.onnx`. \"auto\" is `models` in the data
 directory. Flag: `--models`."

@@ -8,6 +8,7 @@
 
 mod brokers;
 mod error;
+mod files;
 mod keys;
 mod load;
 pub mod merge;
@@ -41,6 +42,7 @@ pub use lineside_gateway::{GatewayConfig, JobsConfig, Tls};
 pub use lineside_jobs::EngineSecret;
 
 pub use error::{InvalidConfig, Mistake};
+pub use files::{NamedFile, PushedFile};
 pub use keys::is_level;
 pub use load::{ConfigSource, Flag, LoadedConfig, Origin, Sources, load, load_file};
 pub use merge::REPLACES_ALL;
@@ -108,6 +110,8 @@ pub struct Member {
     pub drain_within: Duration,
     /// What the machine is, for the choice of machines for a model.
     pub labels: Vec<String>,
+    /// Directories besides `secrets/` whose files pushed settings may name.
+    pub secret_dirs: Vec<PathBuf>,
 }
 
 /// How fast a silent member is given up.
@@ -253,6 +257,7 @@ impl Default for Member {
             probe_retries: None,
             drain_within: Duration::from_secs(30),
             labels: Vec::new(),
+            secret_dirs: Vec::new(),
         }
     }
 }

@@ -20,13 +20,13 @@ use toml::{
 use super::{
     Config, Control, GatewayConfig, Node, Tls,
     error::{InvalidConfig, Mistake},
+    files::{Locator, PushedFile},
     keys::{KEYS, Key},
     merge::is_merged,
     pushed::PushedSettings,
     setting::{Raw, Setting as _},
     stations,
     tables::{self, Item, Reader, SECTIONS, Table},
-    upstreams::resolve_files,
 };
 
 /// Read when no file is named and it is there.
@@ -150,12 +150,14 @@ impl ConfigSource {
 }
 
 /// Settings that passed every check, with their origins.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct LoadedConfig {
     /// The settings in force.
     pub config: Config,
     /// Where each key's value came from; a key that is missing has its default.
     pub origins: BTreeMap<String, Origin>,
+    /// The files that pushed settings name, except those of upstreams and stations.
+    pub pushed_files: Vec<PushedFile>,
 }
 
 impl LoadedConfig {
@@ -193,7 +195,7 @@ impl LoadedConfig {
         });
         let mistakes = models.into_iter().chain(files).map(|(key, why)| Mistake::Conflict {
             place: self.origin(key).clone(),
-            key,
+            key: key.to_owned(),
             why,
             remedy: "name one that exists, or remove the setting",
         });
@@ -288,6 +290,7 @@ struct Loading {
     config: Config,
     origins: BTreeMap<String, Origin>,
     mistakes: Vec<Mistake>,
+    pushed_files: Vec<PushedFile>,
 }
 
 impl Loading {
@@ -312,7 +315,7 @@ impl Loading {
             }
         };
         for (section, entries) in table {
-            let Self { config: Config { brokers, gateway, stations, .. }, origins, mistakes } = self;
+            let Self { config: Config { brokers, gateway, stations, .. }, origins, mistakes, .. } = self;
             let reader = &mut Reader { place: &place, origins, mistakes };
             let name: &str = section.get_ref();
             match name {
@@ -348,18 +351,18 @@ impl Loading {
         }
     }
 
-    /// Locates the files of upstreams and cameras. Those from the file `pushed` are confined to the directory of secrets.
+    /// Locates the files that the settings name, and confines those from the file `pushed`.
     fn resolve_files(&mut self, data_dir: &Path, pushed: Option<&Path>) {
-        let is_pushed =
-            |origin: &&Origin| matches!(origin, Origin::File { file, .. } if Some(&**file) == pushed);
+        let locator = Locator::new(&self.config, data_dir, &self.origins, pushed);
         for upstream in &mut self.config.gateway.routing.upstreams {
-            let pushed_at = self.origins.get(&tables::path(upstream)).filter(is_pushed);
-            self.mistakes.extend(resolve_files(upstream, data_dir, pushed_at));
+            self.mistakes.extend(locator.confine(upstream));
         }
         for station in &mut self.config.stations {
-            let pushed_at = self.origins.get(&tables::path(station)).filter(is_pushed);
-            self.mistakes.extend(stations::confine(station, data_dir, pushed_at));
+            self.mistakes.extend(locator.confine(station));
+            let place = locator.pushed_at(&tables::path(station));
+            self.mistakes.extend(place.and_then(|place| stations::pushed_command(station, place)));
         }
+        self.pushed_files = locator.locate_pushed(&mut self.config);
     }
 
     fn environment(&mut self, variables: &[(String, String)]) {
@@ -416,14 +419,14 @@ impl Loading {
         // In the order of the file; what is of no file keeps its place behind.
         self.mistakes.sort_by_key(Mistake::line);
         fail_on(self.mistakes)?;
-        Ok(LoadedConfig { config: self.config, origins: self.origins })
+        Ok(LoadedConfig { config: self.config, origins: self.origins, pushed_files: self.pushed_files })
     }
 
     /// Two settings that do not fit together; the place is that of the first of `keys` that somebody set.
     fn conflict(&mut self, keys: &[&'static str], why: String, remedy: &'static str) {
         let place = keys.iter().find_map(|key| self.origins.get(*key).cloned());
         let place = place.unwrap_or(Origin::Default);
-        self.mistakes.push(Mistake::Conflict { place, key: keys[0], why, remedy });
+        self.mistakes.push(Mistake::Conflict { place, key: keys[0].to_owned(), why, remedy });
     }
 
     fn check_models(&mut self) {

@@ -153,7 +153,12 @@ impl LoadedConfig {
                 let Some((why, remedy)) = mismatch(target, &routing.upstreams) else { continue };
                 let place = self.origin(&target_path(route, index)).clone();
                 let why = format!("the route of {} {why}", route.model);
-                mistakes.push(Mistake::Conflict { place, key: TargetConfig::SECTION, why, remedy });
+                mistakes.push(Mistake::Conflict {
+                    place,
+                    key: TargetConfig::SECTION.to_owned(),
+                    why,
+                    remedy,
+                });
             }
         }
         fail_on(mistakes)

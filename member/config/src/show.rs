@@ -7,7 +7,6 @@ use lineside_gateway::upstream::config::{RouteConfig, RoutingConfig, TargetConfi
 use lineside_station::StationConfig;
 
 use super::{
-    Config,
     keys::KEYS,
     load::{LoadedConfig, Origin},
     routes::TARGETS,
@@ -182,5 +181,5 @@ fn table_json<T: Table>(table: &T) -> serde_json::Value {
 /// The sample file: every key with its default and what it means.
 pub fn sample() -> String {
     let origins = std::collections::BTreeMap::new();
-    show_text(&LoadedConfig { config: Config::default(), origins }, Style::Comments)
+    show_text(&LoadedConfig { origins, ..LoadedConfig::default() }, Style::Comments)
 }

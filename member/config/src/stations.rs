@@ -2,13 +2,11 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    path::Path,
     time::Duration,
 };
 
 use lineside_station::{
-    CameraConfig, ModbusClientConfig, ModbusServerConfig, RegisterTable, STATIONS_MAX, StationConfig,
-    TriggerConfig,
+    ModbusClientConfig, ModbusServerConfig, RegisterTable, STATIONS_MAX, StationConfig, TriggerConfig,
 };
 use lineside_station_camera::redact;
 use lineside_wire::ModelName;
@@ -20,7 +18,6 @@ use super::{
     load::{LoadedConfig, Origin, fail_on},
     setting::{OrNone, Raw, Setting},
     tables::{Item, Problem, Reader, Table, TableKey, path, table_keys},
-    upstreams::resolve_secrets,
 };
 
 /// The key of a station's trigger.
@@ -259,24 +256,11 @@ impl From<TriggerConfig> for TriggerTable {
     }
 }
 
-/// Locates a station's files, and rejects what a station that was `pushed_at` some place must not have.
-pub(super) fn confine(
-    station: &mut StationConfig,
-    data_dir: &Path,
-    pushed_at: Option<&Origin>,
-) -> Vec<Mistake> {
-    let CameraConfig { password_file, ca_file, .. } = &mut station.camera;
-    let files = [("stations.camera_password_file", password_file), ("stations.camera_ca_file", ca_file)];
-    let mut mistakes = resolve_secrets(&format!("station {}", station.name), files, data_dir, pushed_at);
-    mistakes.extend(pushed_at.and_then(|place| pushed_command(station, place)));
-    mistakes
-}
-
 /// Otherwise whoever may push settings could run any program on every machine.
-fn pushed_command(station: &StationConfig, place: &Origin) -> Option<Mistake> {
+pub(super) fn pushed_command(station: &StationConfig, place: &Origin) -> Option<Mistake> {
     station.has_command().then(|| Mistake::Conflict {
         place: place.clone(),
-        key: "stations.camera_command",
+        key: "stations.camera_command".to_owned(),
         why: format!("the station {} has a camera_command, which cannot be pushed", station.name),
         remedy: "put this station into its member's own settings file, or use camera",
     })

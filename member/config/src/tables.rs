@@ -220,7 +220,12 @@ impl Reader<'_> {
     }
 
     pub(super) fn conflict<T: Table>(&mut self, span: Range<usize>, (why, remedy): Problem) {
-        self.mistakes.push(Mistake::Conflict { place: (self.place)(span), key: T::SECTION, why, remedy });
+        self.mistakes.push(Mistake::Conflict {
+            place: (self.place)(span),
+            key: T::SECTION.to_owned(),
+            why,
+            remedy,
+        });
     }
 }
 
@@ -263,7 +268,7 @@ fn unknown<T: Table>(name: &str, place: Origin) -> Mistake {
         let why = format!("{name} would show the key to everyone who reads the settings: use key_file");
         let remedy =
             "put the key into a file in the data directory's secrets/, and name that file with key_file";
-        return Mistake::Conflict { place, key: T::SECTION, why, remedy };
+        return Mistake::Conflict { place, key: T::SECTION.to_owned(), why, remedy };
     }
     let distance = |known: &&str| strsim::damerau_levenshtein(name, known);
     let known = T::KEYS.iter().map(|key| key.name).chain(T::NESTED);

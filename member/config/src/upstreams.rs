@@ -1,6 +1,6 @@
-//! The settings of `[[upstreams]]`, and the files that they may name.
+//! The settings of `[[upstreams]]`.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::Path;
 
 use lineside_gateway::upstream::config::{BudgetConfig, Protocol, UpstreamConfig};
 use lineside_http::Url;
@@ -8,13 +8,10 @@ use lineside_http::Url;
 use super::{
     error::Mistake,
     keys::{DEADLINES, is_name},
-    load::{LoadedConfig, Origin},
+    load::LoadedConfig,
     setting::{OrNone, SizeOrNone},
     tables::{Problem, Table, TableKey, path, table_keys},
 };
-
-/// Below the data directory: where relative paths lead, and the only place that pushed settings may name.
-const SECRETS_DIRECTORY: &str = "secrets";
 
 /// URLs of one upstream: each request compares all of them.
 const URLS_MAX: usize = 16;
@@ -51,8 +48,7 @@ impl Table for UpstreamConfig {
         \"openai\" the OpenAI API (llama.cpp, Ollama, vLLM)."
         key_file: "the path of a file (not the key itself), or \"none\"" as OrNone,
             if |file| !file.as_deref().is_some_and(looks_like_a_key);
-        "File with the bearer token. A relative path is in `secrets/` of the data directory, and pushed
-        settings can name only files there."
+        "File with the bearer token. A relative path is in `secrets/` of the data directory."
         ca_file: "the path of a file, or \"auto\"";
         "CA file (PEM) for HTTPS, located like `key_file`. \"auto\" uses the system's CAs."
         proxy: "the URL of a proxy without a login, for example \"http://proxy.lan:3128\", or \"none\"" as OrNone,
@@ -124,7 +120,7 @@ impl LoadedConfig {
                 let file = file.as_ref().filter(|file| !file.is_file())?;
                 Some(Mistake::Conflict {
                     place: self.origin(&path(upstream)).clone(),
-                    key,
+                    key: key.to_owned(),
                     why: format!("the upstream {} needs the file {}", upstream.name, file.display()),
                     remedy: "copy the file to each gateway",
                 })
@@ -132,56 +128,6 @@ impl LoadedConfig {
         }
         mistakes
     }
-}
-
-/// Makes the paths of an upstream absolute. `pushed_at` is the place of its table if that was pushed.
-pub(super) fn resolve_files(
-    upstream: &mut UpstreamConfig,
-    data_dir: &Path,
-    pushed_at: Option<&Origin>,
-) -> Vec<Mistake> {
-    let UpstreamConfig { name, key_file, ca_file, .. } = upstream;
-    let files = [("upstreams.key_file", key_file), ("upstreams.ca_file", ca_file)];
-    resolve_secrets(&format!("upstream {name}"), files, data_dir, pushed_at)
-}
-
-/// As [`resolve_files`], for the files of any table, by their keys. `table` names it in messages.
-pub(super) fn resolve_secrets(
-    table: &str,
-    files: [(&'static str, &mut Option<PathBuf>); 2],
-    data_dir: &Path,
-    pushed_at: Option<&Origin>,
-) -> Vec<Mistake> {
-    let secrets = data_dir.join(SECRETS_DIRECTORY);
-    let secrets = std::path::absolute(&secrets).unwrap_or(secrets);
-    let mut mistakes = Vec::new();
-    for (key, file) in files {
-        let Some(file) = file else { continue };
-        // Otherwise a push could have any file of this machine sent to a server as its key.
-        if let Some(place) = pushed_at.filter(|_| !is_within(&secrets, file)) {
-            mistakes.push(Mistake::Conflict {
-                place: place.clone(),
-                key,
-                why: format!(
-                    "the pushed {table} may name only files in {}, by a relative path without `..` or a \
-                     link that leads out",
-                    secrets.display()
-                ),
-                remedy: "copy the file there and name it like \"hq.key\", or use the member's own settings file",
-            });
-        }
-        *file = secrets.join(&*file);
-    }
-    mistakes
-}
-
-/// Whether a path is relative and stays in a directory. Links in a path that does not exist count once it does.
-fn is_within(directory: &Path, file: &Path) -> bool {
-    let real = |path: PathBuf| path.canonicalize().ok();
-    file.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
-        && real(directory.join(file)).is_none_or(|file| {
-            real(directory.to_owned()).is_some_and(|directory| file.starts_with(directory))
-        })
 }
 
 fn is_upstream_name(name: &str) -> bool {

@@ -39,8 +39,14 @@ use crate::config::{BrokerChange, ChangedKeys, Config, ConfigSource, InvalidConf
 const TRIAL: Duration = Duration::from_secs(300);
 
 /// What is each machine's own: two members with one name or address are a mistake.
-const OWN_KEYS: [&str; 5] =
-    ["member.name", "member.data_dir", "member.listen", "member.advertise", "node.onnxruntime"];
+const OWN_KEYS: [&str; 6] = [
+    "member.name",
+    "member.data_dir",
+    "member.listen",
+    "member.advertise",
+    "member.secret_dirs",
+    "node.onnxruntime",
+];
 
 /// Serves `member.settings`, on whichever mesh it comes.
 #[derive(Clone)]
@@ -166,13 +172,16 @@ fn compare(source: &ConfigSource, started: &Config, has_gateway: bool, text: &st
             own.iter().map(|key| format!("{key} is specific to each machine: remove it")).collect();
         return SettingsResult { mistakes, ..SettingsResult::default() };
     }
-    let present = source.load().map_or_else(|_| started.clone(), |loaded| loaded.config);
+    let (present, stored) = source
+        .load()
+        .map_or_else(|_| (started.clone(), Vec::new()), |loaded| (loaded.config, loaded.pushed_files));
+    let mut mistakes = new.check_pushed_files(&stored, has_gateway);
     if has_gateway {
         // Only of upstreams that change: a file that was lost later must not block every other push.
-        let mistakes = new.missing_upstream_files(&present.gateway.routing.upstreams);
-        if !mistakes.is_empty() {
-            return wrong(InvalidConfig { mistakes });
-        }
+        mistakes.extend(new.missing_upstream_files(&present.gateway.routing.upstreams));
+    }
+    if !mistakes.is_empty() {
+        return wrong(InvalidConfig { mistakes });
     }
     let mut changed = ChangedKeys {
         live: changed_keys(&present, &new.config).live,
@@ -253,6 +262,60 @@ mod tests {
         std::fs::write(home.path().join("secrets/hq.key"), "key").expect("writable");
         let result = compare(&source, &started, true, &both);
         assert!(result.live == ["upstreams.hq", "routes.add"] && result.later.is_empty(), "{result:?}");
+    }
+
+    #[test]
+    fn a_push_names_only_allowed_files_and_stored_settings_keep_theirs() {
+        let home = tempfile::tempdir().expect("a directory");
+        let source = source(home.path());
+        let started = source.load().expect("good").config;
+        let outside = home.path().join("other/password");
+        for directory in ["other", "secrets"] {
+            std::fs::create_dir(home.path().join(directory)).expect("writable");
+            std::fs::write(home.path().join(directory).join("password"), "word").expect("writable");
+        }
+        std::os::unix::fs::symlink(&outside, home.path().join("secrets/link")).expect("writable");
+        let broker = "[[brokers]]\nname = 'b'\nkind = 'mqtt'\nurl = 'mqtts://u@HOST'\nmodel = 'add'\n";
+        let settings = [
+            format!("{broker}password_file = 'FILE'"),
+            format!("{broker}ca_file = 'FILE'"),
+            "[gateway]\ntraces = 'http://HOST'\ntraces_headers_file = 'FILE'".to_owned(),
+            "[jobs]\nnats = ['tls://u@HOST']\nnats_password_file = 'FILE'".to_owned(),
+        ];
+        let outside = outside.to_str().expect("text");
+        let text =
+            |settings: &str, host: &str, file: &str| settings.replace("HOST", host).replace("FILE", file);
+        let mistakes = |text: &str| compare(&source, &started, true, text).mistakes.join("; ");
+        for settings in &settings {
+            assert_eq!(mistakes(&text(settings, "a.test", "password")), "");
+            assert!(mistakes(&text(settings, "a.test", "absent")).contains("needs the file"), "{settings}");
+            // `Cargo.toml` is in the working directory.
+            for file in [outside, "../other/password", "link", "Cargo.toml"] {
+                assert!(mistakes(&text(settings, "a.test", file)).contains("may name only files"), "{file}");
+            }
+            let stored = text(settings, "a.test", outside);
+            source.pushed().replace(stored.as_bytes()).expect("writable");
+            let files = source.load().expect("it keeps working").pushed_files;
+            assert!(files[0].is_outside && files[0].file.path.to_str() == Some(outside), "{files:?}");
+            assert_eq!(mistakes(&format!("{stored}\n[log]\nlevel = 'debug'")), "");
+            assert!(
+                mistakes(&text(settings, "b.test", outside)).contains("may name only files"),
+                "{settings}"
+            );
+            source.pushed().replace(b"").expect("writable");
+        }
+        let allowed = home.path().join("other").display().to_string();
+        assert!(
+            mistakes(&format!("member.secret_dirs = ['{allowed}']")).contains("specific to each machine")
+        );
+        let flag = Flag { key: "member.secret_dirs", flag: "--test", value: allowed };
+        let source = ConfigSource { flags: vec![flag], ..source.clone() };
+        for settings in &settings {
+            let mistakes =
+                |file: &str| compare(&source, &started, true, &text(settings, "a.test", file)).mistakes;
+            assert_eq!(mistakes(outside), [""; 0]);
+            assert_eq!(mistakes(&outside.replace("other/", "other/../")).len(), 1);
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use lineside_certs::InvalidRevision;
 use lineside_wire::{Diagnostic, RevisionId, SettingsRevision, Severity};
 
-use crate::config::{Origin, merge::entries};
+use crate::config::{NamedFile, Origin, merge::entries};
 
 /// The subject of these diagnostics.
 pub(super) const ABOUT: &str = "settings";
@@ -89,6 +89,15 @@ pub(super) fn unsigned(keys: &BTreeSet<String>) -> Option<Diagnostic> {
 
 pub(super) fn overridden(key: &str, origin: &Origin) -> Diagnostic {
     warning(format!("overrides the pushed {key} by the {origin}: remove that and restart it"))
+}
+
+pub(super) fn outside(file: &NamedFile) -> Diagnostic {
+    warning(format!(
+        "has the pushed {} outside secrets/, which a new push cannot change: move {} there and push its name, or \
+         add its directory to member.secret_dirs in the member's own settings file",
+        file.setting(),
+        file.path.display()
+    ))
 }
 
 fn list(keys: &BTreeSet<String>) -> String {

@@ -382,6 +382,10 @@ impl SettingsStore {
         found.extend(diagnostics::drift(&log.drift(&current, &self.labels)));
         found.extend(diagnostics::unsigned(&log.unsigned(&current, &self.labels)));
         found.extend(self.overridden(&current));
+        let files = self.source.load().map(|loaded| loaded.pushed_files).unwrap_or_default();
+        found.extend(
+            files.iter().filter(|file| file.is_outside).map(|pushed| diagnostics::outside(&pushed.file)),
+        );
         Ok(found)
     }
 

@@ -1,0 +1,223 @@
+//! The files that settings name: where they are, and which of them pushed settings may name.
+//!
+//! A file's content goes to the address beside it, as a password, a key or a header. So pushed settings are confined to
+//! `secrets/` and `member.secret_dirs`: otherwise a push could have any file of a member sent anywhere.
+
+use std::{
+    collections::BTreeMap,
+    path::{Component, Path, PathBuf},
+};
+
+use super::{
+    Config,
+    error::Mistake,
+    keys::{KEYS, Key},
+    load::{LoadedConfig, Origin},
+    setting::Raw,
+    tables::{Table, TableKey, path},
+};
+
+/// Below the data directory: where relative paths lead.
+const SECRETS_DIRECTORY: &str = "secrets";
+
+/// How the allowed values of every key that names a file begin. A new key is confined by this alone.
+const NAMES_A_FILE: &str = "the path of a file";
+
+/// The one file that a member creates if it is missing.
+const CREATED: &str = "jobs.webhook_key";
+
+/// A file that a setting names.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NamedFile {
+    /// The key, as `section.name`.
+    pub key: String,
+    /// The key again, or its table: `brokers.line-4`.
+    pub owner: String,
+    pub path: PathBuf,
+    /// The settings that decide where its content goes.
+    destination: Vec<toml::Value>,
+}
+
+impl NamedFile {
+    /// The setting, for a message.
+    pub fn setting(&self) -> String {
+        match self.key.split_once('.') {
+            Some((_, name)) if self.key != self.owner => format!("{name} of {}", self.owner),
+            _ => self.key.clone(),
+        }
+    }
+}
+
+/// A file that pushed settings name.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PushedFile {
+    pub file: NamedFile,
+    /// It breaks the rule, which earlier releases had for upstreams and stations only.
+    pub is_outside: bool,
+}
+
+impl Config {
+    /// Lists the files that these settings name.
+    pub fn files(&self) -> Vec<NamedFile> {
+        let mut files: Vec<_> = KEYS.iter().filter_map(|key| file_of_key(self, key)).collect();
+        files.extend(self.brokers.iter().flat_map(files_of_table).map(|(_, file)| file));
+        files.extend(self.gateway.routing.upstreams.iter().flat_map(files_of_table).map(|(_, file)| file));
+        files.extend(self.stations.iter().flat_map(files_of_table).map(|(_, file)| file));
+        files
+    }
+}
+
+impl LoadedConfig {
+    /// Lists the pushed files that are outside the allowed directories or missing on a gateway.
+    ///
+    /// The `stored` ones are exempt while their destination stays: what an earlier release accepted keeps working, and a
+    /// file that was lost later does not block every other push.
+    pub fn check_pushed_files(&self, stored: &[PushedFile], has_gateway: bool) -> Vec<Mistake> {
+        let check = |PushedFile { file, is_outside }: &PushedFile| {
+            let place = self.origin(&file.owner);
+            if *is_outside {
+                return Some(outside(file, place, &self.config.data_dir().join(SECRETS_DIRECTORY)));
+            }
+            (has_gateway && file.key != CREATED && !file.path.is_file()).then(|| Mistake::Conflict {
+                place: place.clone(),
+                key: file.key.clone(),
+                why: format!("{} needs the file {}", file.owner, file.path.display()),
+                remedy: "copy the file to each gateway",
+            })
+        };
+        self.pushed_files.iter().filter(|file| !stored.contains(file)).filter_map(check).collect()
+    }
+}
+
+/// Locates the files of one configuration.
+pub(super) struct Locator<'a> {
+    secrets: PathBuf,
+    secret_dirs: Vec<PathBuf>,
+    origins: &'a BTreeMap<String, Origin>,
+    /// The file of the pushed settings.
+    pushed: Option<&'a Path>,
+}
+
+impl<'a> Locator<'a> {
+    pub(super) fn new(
+        config: &Config,
+        data_dir: &Path,
+        origins: &'a BTreeMap<String, Origin>,
+        pushed: Option<&'a Path>,
+    ) -> Self {
+        let secrets = data_dir.join(SECRETS_DIRECTORY);
+        let secrets = std::path::absolute(&secrets).unwrap_or(secrets);
+        Self { secrets, secret_dirs: config.member.secret_dirs.clone(), origins, pushed }
+    }
+
+    /// The place of a key or a table, if it was pushed.
+    pub(super) fn pushed_at(&self, owner: &str) -> Option<&'a Origin> {
+        let origin = self.origins.get(owner);
+        origin.filter(|origin| matches!(origin, Origin::File { file, .. } if Some(&**file) == self.pushed))
+    }
+
+    /// Locates the files of an upstream or a station, for which a relative path is always in `secrets/`.
+    pub(super) fn confine<T: Table>(&self, table: &mut T) -> Vec<Mistake> {
+        let mut mistakes = Vec::new();
+        for (key, file) in files_of_table(table) {
+            let place = self.pushed_at(&file.owner).filter(|_| !self.allows(&file.path));
+            mistakes.extend(place.map(|place| outside(&file, place, &self.secrets)));
+            (key.set)(table, &raw(&self.secrets.join(&file.path)));
+        }
+        mistakes
+    }
+
+    /// Locates all other pushed files. Those that break the rule stay where earlier releases found them.
+    pub(super) fn locate_pushed(&self, config: &mut Config) -> Vec<PushedFile> {
+        let mut files = Vec::new();
+        for broker in &mut config.brokers {
+            for (key, file) in files_of_table(broker) {
+                let Some(pushed) = self.locate(file) else { continue };
+                (key.set)(broker, &raw(&pushed.file.path));
+                files.push(pushed);
+            }
+        }
+        let named: Vec<_> = KEYS.iter().filter_map(|key| Some((key, file_of_key(config, key)?))).collect();
+        for (key, file) in named {
+            let Some(pushed) = self.locate(file) else { continue };
+            (key.set)(config, &raw(&pushed.file.path));
+            files.push(pushed);
+        }
+        files
+    }
+
+    fn locate(&self, mut file: NamedFile) -> Option<PushedFile> {
+        self.pushed_at(&file.owner)?;
+        let located = self.secrets.join(&file.path);
+        // Earlier releases looked for a relative path in the working directory.
+        let is_in_working_directory = file.path.is_relative() && !located.exists() && file.path.exists();
+        let is_outside = is_in_working_directory || !self.allows(&file.path);
+        if !is_outside {
+            file.path = located;
+        }
+        Some(PushedFile { file, is_outside })
+    }
+
+    fn allows(&self, file: &Path) -> bool {
+        let is_below =
+            |directory: &PathBuf| file.strip_prefix(directory).is_ok_and(|rest| is_within(directory, rest));
+        is_within(&self.secrets, file) || self.secret_dirs.iter().any(is_below)
+    }
+}
+
+fn file_of_key(config: &Config, key: &Key) -> Option<NamedFile> {
+    let path = named(key.allowed, || (key.get)(config), || (key.get)(&Config::default()))?;
+    // The keys of one feature begin with the same word: `traces`, `traces_proxy`, `traces_headers_file`.
+    let feature = |key: &Key| (key.section, key.name.split('_').next());
+    let related = KEYS.iter().filter(|other| feature(other) == feature(key));
+    let destination = related.map(|other| (other.get)(config)).collect();
+    Some(NamedFile { key: key.path(), owner: key.path(), path, destination })
+}
+
+fn files_of_table<T: Table>(table: &T) -> Vec<(&'static TableKey<T>, NamedFile)> {
+    let file = |key: &'static TableKey<T>| {
+        let file = named(key.allowed, || (key.get)(table), || (key.get)(&T::blank()))?;
+        let destination = T::KEYS.iter().map(|other| (other.get)(table)).collect();
+        let name = format!("{}.{}", T::SECTION, key.name);
+        Some((key, NamedFile { key: name, owner: path(table), path: file, destination }))
+    };
+    T::KEYS.iter().filter_map(file).collect()
+}
+
+/// The file that a key names, if it is such a key and does not have its default.
+fn named(
+    allowed: &str,
+    value: impl FnOnce() -> toml::Value,
+    default: impl FnOnce() -> toml::Value,
+) -> Option<PathBuf> {
+    let value = allowed.starts_with(NAMES_A_FILE).then(value).filter(|value| *value != default())?;
+    value.as_str().map(PathBuf::from)
+}
+
+fn raw(file: &Path) -> Raw {
+    Raw::Text(file.display().to_string())
+}
+
+fn outside(file: &NamedFile, place: &Origin, secrets: &Path) -> Mistake {
+    Mistake::Conflict {
+        place: place.clone(),
+        key: file.key.clone(),
+        why: format!(
+            "the pushed {} may name only files in {}, by a relative path without `..` or a link that leads out, or \
+             in member.secret_dirs",
+            file.setting(),
+            secrets.display()
+        ),
+        remedy: "copy the file there and name it like \"hq.key\", or add its directory to member.secret_dirs in \
+                 the member's own settings file",
+    }
+}
+
+/// Whether a path is relative and stays in a directory. Links in a path that does not exist count once it does.
+fn is_within(directory: &Path, file: &Path) -> bool {
+    let real = |path: PathBuf| path.canonicalize().ok();
+    file.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
+        && real(directory.join(file)).is_none_or(|file| {
+            real(directory.to_owned()).is_some_and(|directory| file.starts_with(directory))
+        })
+}
