@@ -48,7 +48,7 @@ const EXTENSIONS: [&str; 6] = ["jpg", "jpeg", "png", "bmp", "tif", "tiff"];
 )]
 pub(super) struct LimitsArgs {
     /// Images of good parts, or folders with them
-    #[arg(value_name = "PATH", required_unless_present = "records", conflicts_with_all = ["records", "limit", "FilterArgs"])]
+    #[arg(value_name = "PATH", required_unless_present = "records", conflicts_with_all = ["records", "limit", "FilterArgs", "identity", "cert", "key", "connect"])]
     paths: Vec<PathBuf>,
     /// Take the images of this model's newest OK records instead
     #[arg(long, value_name = "MODEL")]
