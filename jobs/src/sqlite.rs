@@ -217,6 +217,10 @@ impl JobStore for SqliteStore {
         Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.list(&page)))
     }
 
+    fn find(&self, owner: Owner, key: String) -> Later<'_, Option<Job>> {
+        Box::pin(self.reader.ask(Keep::OverCrash, move |table| table.find(&owner, &key)))
+    }
+
     fn models(&self) -> Later<'_, Vec<(String, u8)>> {
         Box::pin(self.reader.ask(Keep::OverCrash, |table| table.models()))
     }

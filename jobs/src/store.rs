@@ -195,6 +195,9 @@ pub trait JobStore: Send + Sync + 'static {
     /// Jobs of one key or of all.
     fn list(&self, page: Page) -> Later<'_, Vec<Job>>;
 
+    /// The job that has this idempotency key of this owner.
+    fn find(&self, owner: Owner, key: String) -> Later<'_, Option<Job>>;
+
     /// The models that have waiting jobs, each with the highest priority among them.
     fn models(&self) -> Later<'_, Vec<(String, u8)>>;
 

@@ -39,6 +39,10 @@ impl Table {
         self.jobs(&only, params![owner, sql(created_at), number, page.count.min(PAGE_MAX), only_in, batch])
     }
 
+    pub(in crate::sqlite) fn find(&self, owner: &Owner, key: &str) -> Result<Option<Job>, StoreError> {
+        Ok(self.jobs("owner = ?1 AND idempotency_key = ?2", params![owner.as_bytes(), key])?.pop())
+    }
+
     /// The jobs of somebody that have not ended.
     pub(in crate::sqlite) fn open_jobs(&self, owner: Owner) -> Result<Vec<JobId>, StoreError> {
         let mut open =
