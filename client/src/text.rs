@@ -37,12 +37,18 @@ pub struct TextCall {
 impl TextCall {
     /// Longest wait for the first token of a node, which has to read the prompt and what others have written before it.
     pub(crate) fn first_patience(&self) -> Duration {
+        self.patience + self.prefill_time()
+    }
+
+    /// How much longer than `patience` the first token may take, on a node or at an upstream.
+    #[must_use]
+    pub fn prefill_time(&self) -> Duration {
         if !self.waits_for_reading {
-            return self.patience;
+            return Duration::ZERO;
         }
         let written = self.params.begun.as_ref().map_or(0, |begun| begun.text_bytes);
         let bytes = u32::try_from(written.saturating_add(self.prompt.len() as u64)).unwrap_or(u32::MAX);
-        self.patience + READING_A_BYTE.saturating_mul(bytes).min(READING_MAX)
+        READING_A_BYTE.saturating_mul(bytes).min(READING_MAX)
     }
 }
 

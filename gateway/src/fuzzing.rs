@@ -17,7 +17,11 @@ use lineside_gateway_api::{
     rerank::RerankRequest,
 };
 use lineside_gateway_core::{
-    inference::TaskRoute, lenient::repair_surrogates, route::RerankApi, upstream_report::CheckParams,
+    inference::TaskRoute,
+    lenient::repair_surrogates,
+    route::RerankApi,
+    routing::{mark, truncated_format},
+    upstream_report::CheckParams,
 };
 use lineside_gateway_rpc::{
     jsonrpc::{Call, Document, Outcome},
@@ -35,6 +39,11 @@ pub use oip::{oip, parse_fp32};
 /// A body of `POST /v1/responses`.
 pub fn responses(bytes: &[u8]) {
     drop(ResponsesRequest::parse(bytes));
+}
+
+/// Any body that may leave the cluster.
+pub fn egress(bytes: &[u8]) {
+    std::hint::black_box((mark::in_body(bytes), truncated_format(bytes)));
 }
 
 /// The input file of a batch.

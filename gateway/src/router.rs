@@ -7,7 +7,7 @@ use std::{
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version, header, request::Parts};
 use hyper::body::{Body as _, Incoming};
-use lineside_gateway_api::{infer, ollama, openai, predict, rerank, rest, tokenize};
+use lineside_gateway_api::{fields, infer, ollama, openai, predict, rerank, rest, tokenize};
 use lineside_gateway_core::{
     auth::{Caller, Cost, Origin, Permission},
     body::{self, InBody, OutBody},
@@ -18,6 +18,7 @@ use lineside_gateway_core::{
     gateway::Gateway,
     headers::{self, OptionalHeaders as _},
     health::{self, ProbeQuery},
+    inference::IgnoredFields,
     limit::Allowances,
     metrics,
     recent::Record,
@@ -25,6 +26,7 @@ use lineside_gateway_core::{
     request_log::RequestOutcome,
     response::HttpResponse,
     route::{Endpoint, NO_ROUTE, Operation, RerankApi, Route},
+    routing::mark,
     trace::RequestSpan,
 };
 use lineside_gateway_grpc as grpc;
@@ -153,6 +155,8 @@ impl<'a> Exchange<'a> {
                 left: Allowances::default(),
                 body_read: body.is_end_stream(),
                 broken: false,
+                is_local_only: false,
+                ignored: IgnoredFields::default(),
             },
             route: NO_ROUTE,
             works: false,
@@ -185,7 +189,7 @@ impl<'a> Exchange<'a> {
                 return Ok(preflight);
             }
         }
-        let route = Route::find(&head.method, path)?;
+        let mut route = Route::find(&head.method, path)?;
         let operation = route.operation;
         self.route = operation.label;
         self.works = operation.works;
@@ -212,11 +216,19 @@ impl<'a> Exchange<'a> {
             Source::Connection(_) if operation.is_public => (shared.anybody(origin, &head.headers), None),
             Source::Connection(_) => (shared.caller(origin, &head.headers)?, None),
         };
+        let caller = match head.uri.query() {
+            Some(query) => caller.local_only(mark::in_query(query)),
+            None => caller,
+        };
         // Whoever only looks at a model takes nothing from those who run it.
         let model = route.model().filter(|_| operation.permission == Some(Permission::Infer));
+        let is_model_paid = model.is_some();
         shared.charge(&**cluster, &caller, Cost { model, ..Cost::ONE }, &mut self.state.left)?;
         if let Some(permission) = operation.permission.filter(|_| !operation.checks_itself) {
             shared.may(&caller, permission, route.model())?;
+        }
+        if let Some(query) = head.uri.query().filter(|_| operation.runs_model()) {
+            self.state.ignored = fields::read_query(&mut route, query)?;
         }
         let accepts = config.compression.then(|| codec::accepted(&head.headers));
         let mut ctx = RequestContext {
@@ -228,7 +240,7 @@ impl<'a> Exchange<'a> {
             origin,
             caller: &caller,
             job_timeout,
-            is_model_paid: model.is_some(),
+            is_model_paid,
         };
         drop(config);
         let answer = match jobs::later(&ctx, shard.services.jobs(), operation) {
@@ -279,6 +291,9 @@ impl<'a> Exchange<'a> {
         let headers = response.headers_mut();
         if !self.state.left.is_empty() {
             self.state.left.write(headers, self.shard.shared.config().x_ratelimit);
+        }
+        if let Some(names) = self.state.ignored.header() {
+            headers.append(IgnoredFields::HEADER, names);
         }
         if let Some(origin) = self.allowed_origin.take() {
             cors::allow(headers, origin);

@@ -8,7 +8,7 @@ from sites import Site
 
 EDGE = ["add", "add-fails", "slow-add", "accumulate", "color", "color-large", "talk-short"]
 HQ = ["add", "slow-add", "accumulate", "embed", "talk", "text-labels", "color", "color-large", "color-lenient",
-      "color-renamed", "talk-tools"]  # fmt: skip
+      "color-renamed", "talk-tools", "reranker"]  # fmt: skip
 
 
 class Headquarters(Site):

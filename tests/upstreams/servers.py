@@ -1,4 +1,4 @@
-"""The upstreams that are no Lineside: tritonserver, llama.cpp's server, and a mock for errors."""
+"""The upstreams that are no Lineside: tritonserver, MLServer, llama.cpp's server, and a mock for errors."""
 
 import contextlib
 import json
@@ -26,6 +26,16 @@ class TritonPythonModel:
         if inputs["in_int32"][0] == -1:
             return backend.InferenceResponse([], backend.TritonError("the spindle is stuck"))
         return backend.InferenceResponse([backend.Tensor("out" + name[2:], array) for name, array in inputs.items()])
+"""
+# Returns its inputs.
+MLSERVER_ECHO = """
+from mlserver import MLModel
+from mlserver.types import InferenceResponse, ResponseOutput
+
+class Echo(MLModel):
+    async def predict(self, request):
+        outputs = [ResponseOutput(name=one.name, shape=one.shape, datatype=one.datatype, data=one.data) for one in request.inputs]
+        return InferenceResponse(model_name=self.name, outputs=outputs)
 """
 
 
@@ -65,6 +75,29 @@ class Triton(Process):
 
     def environment(self):
         return {**os.environ, "PATH": f"{self.venv}/bin:{os.environ['PATH']}", "PYTHONPATH": str(self.packages)}
+
+    def is_ready(self):
+        return fetch(self.http, "/v2/models/echo/ready")
+
+
+class MlServer(Process):
+    """MLServer with the model `echo`, which declares no inputs."""
+
+    def __init__(self, home):
+        super().__init__(home / "mlserver.log")
+        self.program, self.home = require(ROOT / "target/mlserver-venv/bin/mlserver"), home
+        ports = {f"{name}_port": free_port() for name in ("http", "grpc", "metrics")}
+        self.http = f"127.0.0.1:{ports['http_port']}"
+        folders = {"metrics_dir": str(home / "metrics"), "environments_dir": str(home / "environments")}
+        (home / "settings.json").write_text(json.dumps({"host": "127.0.0.1", "parallel_workers": 0, **ports, **folders}))
+        (home / "model-settings.json").write_text(json.dumps({"name": "echo", "implementation": "echo.Echo"}))
+        (home / "echo.py").write_text(MLSERVER_ECHO)
+
+    def command_line(self):
+        return [self.program, "start", self.home]
+
+    def environment(self):
+        return dict(os.environ)
 
     def is_ready(self):
         return fetch(self.http, "/v2/models/echo/ready")

@@ -9,7 +9,7 @@ use lineside_gateway_core::{
     encoding,
     errors::{Rejection, invalid},
     inference::{
-        FIELDS_MAX, Generation, GenerationOptions, GenerationRequest, Inference, LanguageModel,
+        FIELDS_MAX, Field, Generation, GenerationOptions, GenerationRequest, Inference, LanguageModel,
         PROMPT_FIELDS, Prompt,
     },
     lenient::repair_surrogates,
@@ -18,6 +18,14 @@ use lineside_gateway_core::{
 use lineside_wire::{Fault, ModelVersion};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
+
+/// The fields beside the options of every generation.
+const OWN_FIELDS: &[Field] = &[
+    Field::honoured("id"),
+    Field::honoured("parameters"),
+    Field::ignored("stream", "the path decides"),
+    Field::rejected("version", &[], "name it in the path"),
+];
 
 #[derive(Deserialize)]
 struct Request<'a> {
@@ -64,10 +72,12 @@ pub(crate) async fn answer(
 ) -> Result<HttpResponse, Rejection> {
     let body = repair_surrogates(body);
     let wrong = |fault| encoding::or_encoding(&body, fault);
-    let (id, request) =
-        read(&body, |options, prompt| GenerationRequest::new(model, options, prompt)).map_err(wrong)?;
+    let make = |options: &GenerationOptions, prompt: &Prompt<'_>| {
+        Ok((GenerationRequest::new(model, options, prompt)?, options.ignored.clone()))
+    };
+    let (id, (request, ignored)) = read(&body, make).map_err(wrong)?;
     let head = Head { id, model: model.name.as_str().to_owned(), version: model.version };
-    let text = inference.generate(request).await?;
+    let text = inference.ignoring(&ignored).generate(request).await?;
     drop((body, room));
     let flight = text.flight();
     let answer = if is_stream {
@@ -94,7 +104,7 @@ fn read<T>(
         fields.0.insert(name.to_owned(), RawValue::NULL);
     }
     let options = serde_json::to_vec(&fields.0).expect("it was JSON");
-    let options = GenerationOptions::read(&[PROMPT_FIELDS], &options, false)?;
+    let options = GenerationOptions::read(&[OWN_FIELDS, PROMPT_FIELDS], &options, false)?;
     // A tensor of one element is a text, too.
     let only: Option<[&RawValue; 1]> = serde_json::from_str(text_input.get()).ok();
     let prompt = only.map_or(text_input, |[only]| only);

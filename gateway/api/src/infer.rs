@@ -66,7 +66,7 @@ pub async fn answer(mut ctx: RequestContext<'_>, target: &Target<'_>) -> Result<
             parsed.map_err(|fault| reject_body(&ctx, target, fault))?
         }
     };
-    let mut inference = ctx.into_inference()?;
+    let mut inference = ctx.into_inference()?.ignoring(&request.ignored);
     inference.envelope.has_permit = true;
     room.grow(request.made)?;
     let (request, id, wants) = request.into_parts();

@@ -12,6 +12,7 @@
 
 #![expect(missing_docs, reason = "items are public for the gateway's other crates only")]
 
+pub mod fields;
 mod generate_fields;
 pub mod infer;
 pub mod oip;

@@ -25,7 +25,7 @@ use lineside_gateway_core::{
     observe,
     request_context::RequestContext,
     response::HttpResponse,
-    route::{Target, form_decoded},
+    route::{Target, query_pairs},
 };
 use lineside_wire::{Parameter, Parameters};
 
@@ -48,12 +48,10 @@ pub fn answer<'a>(
         let query = ctx.head.uri.query().unwrap_or_default();
         let mut parameters = Parameters::new();
         let only_verdict = wants_verdict(&ctx.head.headers, query);
-        let is_local_only =
-            pairs(query).any(|(name, value)| name == "local_only" && !matches!(value, "0" | "false"));
-        for (name, value) in pairs(query) {
-            // Others are not for the model: `explain`, `verdict`.
-            if let Some(value) = parameter(name, &form_decoded(value)) {
-                add(&mut parameters, name, value?)?;
+        for (name, value) in query_pairs(query) {
+            // The router has checked the others.
+            if let Some(value) = parameter(&name, &value) {
+                add(&mut parameters, &name, value?)?;
             }
         }
         let content_type = ctx.head.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
@@ -63,8 +61,7 @@ pub fn answer<'a>(
         let (body, room) = ctx.collect_body().await?;
         let (element, mut body) = (body.as_element(), body.into_bytes());
 
-        let mut inference = ctx.inference()?;
-        inference.envelope.is_local_only = is_local_only;
+        let inference = ctx.inference()?;
         let model = inference.task_model(&target.model, target.version.as_deref(), TaskRoute::Predict)?;
         if media::essence(&content_type) == "multipart/form-data" {
             let part = input_part(&body, &content_type, &mut parameters)?;
@@ -138,11 +135,6 @@ fn input_part(
     Ok(input)
 }
 
-/// The names and values of a query.
-pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
-    query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-}
-
 /// A parameter for the model or its record; `None` where the name is not that of one.
 fn parameter(name: &str, value: &str) -> Option<Result<Parameter, Rejection>> {
     let value = value.trim();
@@ -178,9 +170,9 @@ fn add(parameters: &mut Parameters, name: &str, value: Parameter) -> Result<(), 
 
 /// Whether the verdict alone is wanted: `?verdict`, or `Accept` names plain text and not JSON.
 fn wants_verdict(headers: &HeaderMap, query: &str) -> bool {
-    let asked = pairs(query).find(|(name, _)| *name == "verdict");
+    let asked = query_pairs(query).find(|(name, _)| name == "verdict");
     if let Some((_, value)) = asked {
-        return !matches!(value, "0" | "false");
+        return !matches!(&*value, "0" | "false");
     }
     let accepts = |media: &str| {
         headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()).any(|value| {

@@ -14,13 +14,11 @@ use lineside_gateway_core::{
     inference::{Inference, InferenceError, TaskBody, TaskInput, TaskRoute, split_tag},
     request_context::RequestContext,
     response::HttpResponse,
-    route::RerankApi,
+    route::{RerankApi, query_pairs},
     worker_pool,
 };
 use lineside_wire::{Fault, Parameter, Parameters, Task};
-use percent_encoding::percent_decode_str;
 
-use crate::predict;
 pub use request::{DOCUMENTS_MAX, RerankRequest};
 pub use response::{CohereResponse, TeiResponse, tei_error_body};
 
@@ -44,8 +42,7 @@ pub fn answer<'a>(
 
 /// The value of `?model=`, for clients whose requests have no field for it.
 pub fn model_in_query(query: Option<&str>) -> Option<String> {
-    let (_, name) = predict::pairs(query?).find(|(name, _)| *name == "model")?;
-    Some(percent_decode_str(name).decode_utf8_lossy().into_owned())
+    query_pairs(query?).find(|(name, _)| name == "model").map(|(_, model)| model.into_owned())
 }
 
 impl RerankRequest {
@@ -74,8 +71,8 @@ impl RerankRequest {
         model: &str,
         id: String,
     ) -> Result<TaskBody, InferenceError> {
-        let Self { api, version, document, count, returned, local_only, .. } = self;
-        let inference = inference.local_only(local_only);
+        let Self { api, version, document, count, returned, ignored, .. } = self;
+        let inference = inference.ignoring(&ignored);
         let (model, tag) = split_tag(model);
         let model = inference.task_model(model, version.as_deref().or(tag), TaskRoute::Rerank)?;
         // These outlive the call, with which `room` ends.

@@ -202,6 +202,10 @@ impl Collected {
         self.buffer.len() - if self.has_length { LENGTH_BYTES } else { 0 }
     }
 
+    pub(crate) fn as_slice(&self) -> &[u8] {
+        &self.buffer[self.buffer.len() - self.length()..]
+    }
+
     /// The body as the one element of a `BYTES` tensor, where that needs no copy.
     pub fn as_element(&self) -> Option<Bytes> {
         self.has_length.then(|| self.buffer.clone())

@@ -13,7 +13,7 @@ use serde::{
 use serde_json::value::RawValue;
 
 /// The first `MAX` entries of a list, and one more where there are more.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct List<T, const MAX: usize>(pub Vec<T>);
 
 impl<T, const MAX: usize> Default for List<T, MAX> {

@@ -96,7 +96,7 @@ pub fn timeout(headers: &HeaderMap, max: Duration) -> Result<Option<Duration>, R
     match timeout.filter(|timeout| !timeout.is_zero() && *timeout <= max) {
         Some(timeout) => Ok(Some(timeout)),
         None => Err(Rejection::bad_request(format!(
-            "X-Request-Timeout-Ms must be a whole number from 1 to {}",
+            "the longest timeout is set by gateway.deadline_max: X-Request-Timeout-Ms must be a whole number from 1 to {}",
             max.as_millis()
         ))),
     }
@@ -148,9 +148,8 @@ pub fn affinity(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
 /// The header is there but empty, too long, or no text.
 pub fn part(headers: &HeaderMap) -> Result<Option<String>, Rejection> {
     let Some(value) = headers.first(&PART) else { return Ok(None) };
-    // Not UTF-8: a job keeps only ASCII headers.
-    part_number(value.to_str().unwrap_or_default()).map(Some).map_err(|_| {
-        Rejection::bad_request(format!("X-Lineside-Part must have 1 to {PART_BYTES_MAX} ASCII characters"))
+    part_number(str::from_utf8(value.as_bytes()).unwrap_or_default()).map(Some).map_err(|_| {
+        Rejection::bad_request(format!("X-Lineside-Part must have 1 to {PART_BYTES_MAX} bytes of UTF-8"))
     })
 }
 

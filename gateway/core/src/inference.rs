@@ -12,9 +12,11 @@ mod conversation;
 mod document;
 mod fields;
 mod generation;
+mod images;
 mod observed;
 mod options;
 mod outdated;
+mod overdue;
 mod reasoning;
 mod routed;
 mod routed_text;
@@ -45,7 +47,7 @@ use crate::{
 };
 pub use aliases::effort_of_word;
 pub(crate) use conversation::Conversations;
-pub use fields::{FIELDS_MAX, Field, Treatment, check as check_fields};
+pub use fields::{FIELDS_MAX, Field, IgnoredFields, Treatment, check as check_fields, check_members};
 pub(crate) use generation::start_on_cluster;
 pub use generation::{
     FinishedGeneration, Generation, GenerationRequest, Generations, LanguageModel, split_tag,
@@ -75,7 +77,7 @@ pub struct Envelope {
     pub is_model_paid: bool,
     /// Whether the protocol holds a permit for the request already, to bound the work of decoding it.
     pub has_permit: bool,
-    /// Whether the body forbids upstreams, outside the parameters of tensors.
+    /// Whether the body forbids upstreams.
     pub is_local_only: bool,
     /// Set when a job runs that asks a target about an unsure prediction.
     pub escalation: Option<Box<Escalation>>,
@@ -164,6 +166,11 @@ impl InferenceError {
         Self { call, is_known: is_known(error), ..failure(gateway, error).into() }
     }
 
+    /// Whether the nodes had no room or no time for the call.
+    const fn is_overload(&self) -> bool {
+        matches!(self.fault.code, FaultCode::Busy | FaultCode::DeadlineExceeded)
+    }
+
     /// Counts it for `model`.
     fn count(&self, shared: &Shared, model: &ModelName, has_route: bool) {
         let outcome = Outcome::Failed(self.fault.code, self.call.map_or(0, |(_, attempts)| attempts));
@@ -219,10 +226,12 @@ impl<'a> Inference<'a> {
         &self.gateway.shared
     }
 
-    /// The same, and kept from upstreams if the body's `local_only` says so.
+    /// The same, whose HTTP response names these fields of the request as ignored.
     #[must_use]
-    pub fn local_only(mut self, is_local_only: Option<bool>) -> Self {
-        self.envelope.is_local_only |= is_local_only == Some(true);
+    pub fn ignoring(mut self, fields: &IgnoredFields) -> Self {
+        if let Some(state) = &mut self.state {
+            state.ignored.extend(fields);
+        }
         self
     }
 
@@ -295,11 +304,15 @@ impl<'a> Inference<'a> {
         let _pending = shared.metrics.pending(&call.params.model);
         let route = shared.routing.route(call.params.model.as_str());
         let mut outcome = match (&route, &self.envelope.escalation) {
-            (None, None) => infer_on_cluster(self.gateway, call).await,
+            (None, None) => {
+                let outcome = infer_on_cluster(self.gateway, call).await;
+                note_timeouts(shared, &call.params.model, begun, outcome.as_ref().err());
+                outcome
+            }
             (None, Some(escalation)) => return Err(escalation.without_route().into()),
             // Boxed, so that it does not enlarge the future of every request.
             (Some(route), _) => {
-                Box::pin(self.call_routed(route, call)).await.map(|answer| self.with_source(answer))
+                Box::pin(self.call_routed(route, call, begun)).await.map(|answer| self.with_source(answer))
             }
         };
         let model = &call.params.model;
@@ -362,6 +375,20 @@ pub(crate) async fn infer_on_cluster(
             }
             Err(failed)
         }
+    }
+}
+
+/// Notes whether a model's own nodes have responded to a call that began at `begun`.
+fn note_timeouts(shared: &Shared, model: &ModelName, begun: Instant, error: Option<&InferenceError>) {
+    match error {
+        None => shared.timeouts.responded(model),
+        // A call that waits behind a run that hangs times out without having started.
+        Some(InferenceError { fault, is_known: true, .. })
+            if matches!(fault.code, FaultCode::DeadlineExceeded | FaultCode::DeadlineExceededRunning) =>
+        {
+            shared.timeouts.timed_out(model, begun, Instant::now());
+        }
+        Some(_) => {}
     }
 }
 

@@ -42,6 +42,7 @@ pub mod routing;
 pub mod self_wake;
 pub mod shared;
 pub mod shared_memory;
+pub mod timeouts;
 pub mod tls;
 pub mod trace;
 pub mod upstream_report;

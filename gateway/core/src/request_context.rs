@@ -19,11 +19,11 @@ use crate::{
     errors::{Rejection, shown_name},
     gateway::Gateway,
     headers,
-    inference::{Envelope, Inference},
+    inference::{Envelope, IgnoredFields, Inference},
     limit::Allowances,
     models,
     route::Target,
-    routing::escalation::Escalation,
+    routing::{escalation::Escalation, mark},
     shared::{Permit, Shared},
     shared_memory::Access,
 };
@@ -40,6 +40,10 @@ pub struct RequestState {
     pub body_read: bool,
     /// Whether nobody can say where that next request begins.
     pub broken: bool,
+    /// Whether its body forbids upstreams.
+    pub is_local_only: bool,
+    /// Its fields and query parameters that have no effect.
+    pub ignored: IgnoredFields,
 }
 
 /// An authenticated request. Handlers read its body, call a service, and return a response.
@@ -113,6 +117,7 @@ impl<'a> RequestContext<'a> {
             context: CallContext { traceparent, affinity, ..CallContext::default() },
             job_timeout: self.job_timeout,
             is_model_paid: self.is_model_paid,
+            is_local_only: self.state.is_local_only,
             part: headers::part(&self.head.headers)?,
             escalation: self.job_timeout.and_then(|_| Escalation::of(&self.head.headers)).map(Box::new),
             ..Envelope::new(self.state.arrived, self.timeout)
@@ -145,6 +150,8 @@ impl<'a> RequestContext<'a> {
         };
         (self.state.body_read, self.state.broken) = (collected.is_ok(), collected.is_err());
         let (bytes, room) = collected?;
+        let json_length = headers::json_length(&self.head.headers, bytes.length()).ok().flatten();
+        self.state.is_local_only = mark::in_body(&bytes.as_slice()[..json_length.unwrap_or(bytes.length())]);
         let cost = Cost { calls: 0, bytes: bytes.length() as u64, model: None };
         self.gateway.shared.charge(&*self.gateway.cluster, self.caller, cost, &mut self.state.left)?;
         Ok((bytes, room))

@@ -246,6 +246,12 @@ pub fn form_decoded(text: &str) -> Cow<'_, str> {
     if text.contains('+') { decoded(&text.replace('+', " ")).into_owned().into() } else { decoded(text) }
 }
 
+/// The names and values of a query, decoded.
+pub fn query_pairs(query: &str) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
+    let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs.map(|(name, value)| (form_decoded(name), form_decoded(value)))
+}
+
 /// The model of a path that the first protocol of KServe and TensorFlow Serving has for its inferences.
 fn of_first_protocol(path: &str) -> Option<&str> {
     let model = path.strip_prefix("/v1/models/")?.strip_suffix(":predict")?;

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! edge fails ─► fallback: which target next ─► attempt: call it, check its response ─► the caller, with a Source
+//! edge is stuck ─► the same, first or beside it
 //! edge is unsure ─► escalation ──────────────────┘ now, or as a job
 //! ```
 //!
@@ -15,8 +16,11 @@ mod egress;
 pub(crate) mod escalation;
 mod fallback;
 pub(crate) mod image_check;
+mod run_times;
 mod source;
+mod stuck;
 mod table;
+mod truncated;
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -30,12 +34,14 @@ use crate::cluster::Cluster;
 pub(crate) use attempt::{Attempt, TokenStream};
 pub use catalog::run;
 pub use check::{TargetCheck, check};
-pub use egress::Egress;
+pub use egress::{Egress, mark};
 pub(crate) use fallback::{Fallback, Miss};
 pub use source::Source;
+pub(crate) use stuck::Evidence;
 use table::RouteTable;
 pub(crate) use table::{EdgeCall, Route, Target};
 pub use table::{RouteStatus, TargetStatus};
+pub use truncated::truncated_format;
 
 /// The upstreams and routes of one gateway.
 pub struct Routing {
@@ -82,6 +88,11 @@ impl Routing {
 
     pub fn has_routes(&self) -> bool {
         !self.table.load().routes.is_empty()
+    }
+
+    /// Whether this model has a route to an upstream.
+    pub fn may_leave(&self, model: &str) -> bool {
+        self.route(model).is_some_and(|route| route.targets.iter().any(|target| target.upstream.is_some()))
     }
 
     /// Whether a route answers for this model while no node serves it.

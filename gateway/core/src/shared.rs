@@ -31,6 +31,7 @@ use crate::{
     recent::Recent,
     routing::Routing,
     shared_memory::Regions,
+    timeouts::Timeouts,
     tls::WebTls,
     trace::Tracer,
 };
@@ -74,6 +75,7 @@ pub struct Shared {
     pub observers: Observers,
     pub tracer: Tracer,
     pub routing: Routing,
+    pub timeouts: Timeouts,
     pub bodies: Arc<MemoryBudget>,
     /// Memory that programs on this machine share with the gateway.
     pub regions: Arc<Regions>,
@@ -118,6 +120,7 @@ impl Shared {
             observers: Observers::default(),
             tracer: Tracer::default(),
             routing: Routing::new(&config.routing),
+            timeouts: Timeouts::default(),
             bodies: MemoryBudget::new(config.bodies_bytes_max),
             regions: Arc::default(),
             conversations: Conversations::default(),

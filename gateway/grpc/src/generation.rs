@@ -8,6 +8,7 @@ use lineside_gateway_core::{
     inference::{
         Generation, GenerationOptions, GenerationRequest, Inference, InferenceError, PROMPT_FIELDS, Prompt,
     },
+    routing::mark,
     shared::shorter,
 };
 use lineside_wire::{Datatype, Fault, ModelVersion, Parameter, Parameters, bytes_elements, bytes_tensor};
@@ -104,7 +105,7 @@ impl CallState {
         let envelope = &mut inference.envelope;
         envelope.timeout = shorter(envelope.timeout, timeout);
         envelope.context.affinity = affinity.or(envelope.context.affinity.take());
-        let (request, mut head) = Self::text_request(&inference, decoded)?;
+        let (request, mut head) = Self::text_request(&mut inference, decoded)?;
         drop(message.room);
         let text = inference.generate(request).await?;
         if let Some(source) = text.flight().source {
@@ -114,7 +115,7 @@ impl CallState {
     }
 
     fn text_request(
-        inference: &Inference<'_>,
+        inference: &mut Inference<'_>,
         decoded: DecodedRequest,
     ) -> Result<(GenerationRequest, TextHead), Fault> {
         let (id, params, payload) = decoded.into_parts();
@@ -134,7 +135,9 @@ impl CallState {
         };
         let wanted = || invalid(format!("{INPUT} must be one element of BYTES, a UTF-8 string"));
         let prompt = to_raw_value(text.ok_or_else(wanted)?).expect("a text is JSON");
-        let options = options(&params.parameters)?;
+        let options = serde_json::to_vec(&params.parameters).expect("numbers and texts are JSON");
+        inference.envelope.is_local_only |= mark::in_body(&options);
+        let options = GenerationOptions::read(&[PROMPT_FIELDS], &options, false)?;
         let head = TextHead {
             id,
             model: params.model.as_str().to_owned(),
@@ -144,9 +147,4 @@ impl CallState {
         let request = GenerationRequest::new(&model, &options, &Prompt::Text { prompt: &prompt })?;
         Ok((request, head))
     }
-}
-
-fn options(parameters: &Parameters) -> Result<GenerationOptions, Fault> {
-    let json = serde_json::to_vec(parameters).expect("numbers and texts are JSON");
-    GenerationOptions::read(&[PROMPT_FIELDS], &json, false)
 }

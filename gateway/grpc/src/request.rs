@@ -11,6 +11,7 @@ use lineside_gateway_api::oip::{Settings, check_name, dims_of};
 use lineside_gateway_core::{
     errors::{broken_answer, excerpt, invalid, unknown_model},
     inference::TensorRequest,
+    routing::mark,
     shared_memory::{Access, Destination, Place},
 };
 use lineside_wire::{
@@ -92,6 +93,12 @@ pub(super) fn read(request: ModelInferRequest, memory: &Access) -> Result<Decode
     let id = id.to_owned();
     let (model, version) = target(&request.model_name, &request.model_version)?;
     let mut parameters = parameters(request.parameters);
+    let of_tensors = request.inputs.iter().map(|input| &input.parameters);
+    let mut of_tensors = of_tensors.chain(request.outputs.iter().map(|output| &output.parameters)).flatten();
+    let allows = Some(ParameterChoice::BoolParam(false));
+    if of_tensors.any(|(name, value)| mark::is_name(name.as_bytes()) && value.parameter_choice != allows) {
+        parameters.insert("local_only".to_owned(), Parameter::Bool(true));
+    }
     let settings = Settings::take(&mut parameters)?;
     let Tensors { headers, payload, made, sliced } =
         tensors(request.inputs, request.raw_input_contents, memory)?;

@@ -16,8 +16,9 @@ use lineside_gateway_core::{
     encoding::or_encoding,
     errors::invalid,
     gateway::Gateway,
+    headers::PART,
     models::{self, PredictKind},
-    routing::Egress,
+    routing::{Egress, mark},
 };
 use lineside_jobs::Request;
 use lineside_wire::{Fault, ModelInfo, TENSORS_MAX, Task};
@@ -72,7 +73,9 @@ pub(crate) async fn resolve(
     let models = models::described(gateway, name, version, Instant::now() + DESCRIBE_WITHIN).await;
     let Ok(model) = models::find(&models, name, version) else { return Ok(request) };
     let Some(mut routed) = route(model, version, &request.body)? else { return Ok(request) };
-    routed.headers.extend(request.headers.into_iter().filter(|(name, _)| Egress::is_header(name)));
+    routed
+        .headers
+        .extend(request.headers.into_iter().filter(|(name, _)| Egress::is_header(name) || PART == **name));
     Ok(routed)
 }
 
@@ -91,14 +94,12 @@ fn route(model: &ModelInfo, version: Option<&str>, body: &Bytes) -> Result<Optio
     }
     let predict =
         |media, body| post(format!("{}/predict", model_path(model.name.as_str(), version)), media, body);
-    let mark = fields.as_ref().and_then(|fields| fields.get("local_only"));
-    let egress = Egress::default().forbid(mark.is_some_and(|mark| !matches!(mark.get(), "false" | "null")));
+    let egress = Egress::default().forbid(mark::in_body(body));
     let mut request = match (PredictKind::of(model), fields) {
         (Some(PredictKind::Table), _) => predict("application/octet-stream", body.clone()),
         (Some(PredictKind::Text | PredictKind::Rerank), Some(mut fields)) => {
-            // The sender's own name for the message is no input.
-            fields.remove("id");
-            fields.remove("local_only");
+            // The sender's own name for the message is no input, and its part is in a header.
+            fields.retain(|name, _| name != "id" && name != "part" && !mark::is_name(name.as_bytes()));
             predict(JSON, encoded(&fields))
         }
         (Some(PredictKind::Text | PredictKind::Rerank), None) => predict("text/plain", body.clone()),

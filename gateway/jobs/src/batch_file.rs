@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use lineside_disk::text;
+use lineside_gateway_core::routing::mark;
 use serde::Deserialize;
 use serde_json::{Deserializer, value::RawValue};
 
@@ -19,6 +20,9 @@ pub struct Line<'a> {
     pub url: String,
     #[serde(borrow)]
     pub body: &'a RawValue,
+    /// Whether it forbids upstreams, in its body or beside it.
+    #[serde(skip)]
+    pub is_local_only: bool,
 }
 
 /// Returns the most memory that [`read`] and the requests take: UTF-16 is copied twice, and can grow by half.
@@ -51,7 +55,8 @@ pub fn read(file: &[u8], mut take: impl FnMut(Line<'_>) -> Result<(), String>) -
             let (place, why) = explain(&error, rest);
             at(place, count, &why)
         })?;
-        take(line).map_err(|why| at(rest, count, &why))?;
+        let is_local_only = mark::in_body(&rest.as_bytes()[..values.byte_offset()]);
+        take(Line { is_local_only, ..line }).map_err(|why| at(rest, count, &why))?;
         rest = rest[values.byte_offset()..].trim_start_matches(BLANKS);
     }
     if is_list && !(skip(&mut rest, ']') && rest.is_empty()) {

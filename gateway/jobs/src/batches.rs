@@ -69,7 +69,7 @@ pub(super) async fn create(
     let lines = files::read(service, "input_file_id", &new.input_file_id).await?;
     let room = ctx.shared().bodies.reserve(batch_file::memory_bytes(&lines))?;
     let number = rand::random();
-    let scope = Scope::of(service.gateway.as_ref(), &service.caller);
+    let scope = Scope::of(service.gateway.as_ref(), &service.caller).local_only(ctx.state.is_local_only);
     let parts = worker_pool::run(lines.len(), move || parts(&scope, &lines, number)).await?;
     let NewBatch { input_file_id, endpoint, metadata } = new;
     let head = BatchHead { endpoint, input_file_id, metadata, total: parts.len() as u64 };
@@ -136,14 +136,15 @@ async fn cancel_all(jobs: &Jobs, ids: &[JobId]) -> Result<(), StoreError> {
 fn parts(scope: &Scope, file: &[u8], batch: u64) -> Result<Vec<NewJob>, Rejection> {
     let mut names = BTreeSet::new();
     let mut parts = Vec::new();
-    batch_file::read(file, |Line { custom_id, url, body }| {
+    batch_file::read(file, |Line { custom_id, url, body, is_local_only }| {
         if parts.len() == PARTS_MAX {
             return Err(format!("a batch has at most {PARTS_MAX} requests"));
         }
         if !names.insert(custom_id.clone()) {
             return Err(format!("custom_id {custom_id:?} is there twice"));
         }
-        let job = submit::part(scope, &url, body).map_err(|rejection| rejection.message().to_owned())?;
+        let job = submit::part(&scope.clone().local_only(is_local_only), &url, body)
+            .map_err(|rejection| rejection.message().to_owned())?;
         parts.push(NewJob { part_of: Some((batch, custom_id)), ..job });
         Ok(())
     })

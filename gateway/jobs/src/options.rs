@@ -73,6 +73,8 @@ pub(super) struct JobHeaders {
     pub(super) webhook: Option<String>,
     /// `Webhook-Events-Filter`: of what.
     pub(super) webhook_events: Option<Vec<String>>,
+    /// `X-Lineside-Part`.
+    pub(super) part: Option<String>,
 }
 
 impl JobHeaders {
@@ -92,6 +94,7 @@ impl JobHeaders {
             cancel_after: text(&CANCEL_AFTER).map(|text| duration("Cancel-After", text)).transpose()?,
             scheduled_at: text(&NOT_BEFORE).map(|text| moment("Not-Before", text)).transpose()?,
             priority: priority.transpose()?,
+            part: lineside_gateway_core::headers::part(headers)?,
             webhook: text(&WEBHOOK).map(ToOwned::to_owned),
             webhook_events: text(&WEBHOOK_EVENTS)
                 .map(|events| events.split(',').map(|event| event.trim().to_owned()).collect()),
@@ -173,7 +176,10 @@ const KEPT: [HeaderName; 7] = [
 /// The headers that are kept with a job.
 pub(super) fn kept(headers: &HeaderMap) -> Vec<(String, String)> {
     let kept = headers.iter().filter(|(name, _)| KEPT.contains(name));
-    kept.filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned()))).collect()
+    kept.filter_map(|(name, value)| {
+        Some((name.to_string(), str::from_utf8(value.as_bytes()).ok()?.to_owned()))
+    })
+    .collect()
 }
 
 #[cfg(test)]

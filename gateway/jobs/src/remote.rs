@@ -12,6 +12,7 @@ use lineside_gateway_core::{
     response::HttpResponse,
     rfc3339,
     route::{Endpoint, Route},
+    routing::mark,
 };
 use lineside_jobs::{JobId, Owner, Position, UnixMs};
 use lineside_wire::{Fault, JobsAnswer, JobsRequest, NodeId};
@@ -37,7 +38,10 @@ const LIST_WITHIN: Duration = Duration::from_secs(3);
 
 /// Returns a request as it travels to another gateway.
 pub(super) fn forwarded(caller: &Caller, request: &JobRequest) -> JobsRequest {
-    let (method, target) = request.to_url();
+    let (method, mut target) = request.to_url();
+    if matches!(request, JobRequest::Retry(_)) && caller.asks_local_only() {
+        target.push_str("?local_only=1");
+    }
     let owner = caller.owner().as_bytes().to_vec();
     JobsRequest { method: method.to_string(), target, owner, operator: caller.is_operator() }
 }
@@ -143,8 +147,9 @@ pub fn answer<'a>(
     Box::pin(async move {
         let owner = Owner::from_bytes(&request.owner).ok_or_else(|| invalid("owner: invalid value"))?;
         let who = Who::Internal { owner, is_operator: request.operator };
-        let service =
-            JobService { is_forwarded: true, ..JobService::new(gateway, jobs, &Caller::internal(who)) };
+        let is_local_only = request.target.split_once('?').is_some_and(|(_, query)| mark::in_query(query));
+        let caller = Caller::internal(who).local_only(is_local_only);
+        let service = JobService { is_forwarded: true, ..JobService::new(gateway, jobs, &caller) };
         let unknown = || invalid("target: it is not a request that a gateway forwards");
         let (method, uri) =
             request.method.parse().ok().zip(request.target.parse::<Uri>().ok()).ok_or_else(unknown)?;

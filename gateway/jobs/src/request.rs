@@ -5,9 +5,12 @@
 use std::{fmt::Write as _, time::Duration};
 
 use http::{Method, StatusCode, Uri};
-use lineside_gateway_core::{errors::Rejection, route::JobAction};
+use lineside_gateway_core::{
+    errors::Rejection,
+    route::{JobAction, query_pairs},
+};
 use lineside_jobs::{InvalidJobId, JobId, Kind, Position, Status};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use crate::{
     batch_results::ResultFile,
@@ -61,11 +64,13 @@ pub enum JobRequest {
 }
 
 /// Which jobs a list has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobFilter {
     limit: Option<u32>,
     status: Option<(&'static str, &'static [Status])>,
     pub(super) cursor: Option<Position>,
+    /// Only the caller's job with this idempotency key, whatever the cursor is.
+    pub(super) key: Option<String>,
 }
 
 /// A wait until a job's revision is another than this.
@@ -92,8 +97,9 @@ impl JobRequest {
     /// The id or a parameter is invalid.
     pub(super) fn of_url(action: JobAction, uri: &Uri) -> Result<Option<Self>, Rejection> {
         let parameters = |name: &str| {
-            let mut pairs = uri.query().unwrap_or_default().split('&');
-            pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('=')).map(str::to_owned)
+            query_pairs(uri.query().unwrap_or_default())
+                .find(|(given, _)| given == name)
+                .map(|(_, value)| value.into_owned())
         };
         let name = name_in(uri);
         let file = || Ok::<_, Rejection>(FileId { id: id(name)?, of_batch: ResultFile::of(name) });
@@ -191,7 +197,11 @@ impl JobFilter {
             let text = "status must be starting, processing, succeeded, failed or canceled";
             STATUSES.into_iter().find(|(name, _)| *name == word).ok_or_else(|| Rejection::bad_request(text))
         });
-        Ok(Self { limit: limit.transpose()?, cursor: cursor(parameters)?, status: status.transpose()? })
+        let key = parameters("idempotency_key");
+        // A gateway of an earlier release ignores the key, and behind this cursor lists nothing.
+        let cursor =
+            if key.is_some() { Some(Position { created_at: 0, number: 0 }) } else { cursor(parameters)? };
+        Ok(Self { limit: limit.transpose()?, cursor, status: status.transpose()?, key })
     }
 
     pub(super) fn count(&self) -> u32 {
@@ -204,8 +214,8 @@ impl JobFilter {
     }
 
     /// Returns the URL of the list that goes on behind this job.
-    pub(super) fn next_url(self, last: Position) -> String {
-        Self { cursor: Some(last), ..self }.url()
+    pub(super) fn next_url(&self, last: Position) -> String {
+        Self { cursor: Some(last), ..self.clone() }.url()
     }
 
     fn url(&self) -> String {
@@ -213,6 +223,7 @@ impl JobFilter {
             ("cursor", self.cursor.map(|cursor| cursor.to_string())),
             ("limit", self.limit.map(|limit| limit.to_string())),
             ("status", self.status.map(|(name, _)| name.to_owned())),
+            ("idempotency_key", self.key.as_ref().map(|key| utf8_percent_encode(key, ESCAPED).to_string())),
         ];
         url("/v1/predictions".to_owned(), &query)
     }
@@ -244,7 +255,8 @@ pub(super) fn name_in(uri: &Uri) -> &str {
 pub(super) fn id(name: &str) -> Result<JobId, Rejection> {
     let unknown =
         |error: InvalidJobId| Rejection::new(StatusCode::NOT_FOUND, "JOB_NOT_FOUND", error.to_string());
-    files::plain(name).parse().map_err(unknown)
+    // The message quotes it as its caller wrote it.
+    files::plain(&percent_decode_str(name).decode_utf8_lossy()).parse().map_err(unknown)
 }
 
 /// Parses a position as it is displayed.
@@ -281,8 +293,11 @@ mod tests {
         let cursor = Some(Position { created_at: 1_798_092_000_250, number: 9 });
         let results = FileId { id, of_batch: Some(ResultFile::Errors) };
         for request in [
-            JobRequest::List(JobFilter { limit: None, status: None, cursor: None }),
-            JobRequest::List(JobFilter { limit: Some(3), status: Some(STATUSES[0]), cursor }),
+            JobRequest::List(JobFilter { limit: None, status: None, cursor: None, key: None }),
+            JobRequest::List(JobFilter { limit: Some(3), status: Some(STATUSES[0]), cursor, key: None }),
+            JobRequest::List(
+                JobFilter::read(&|name| (name == "idempotency_key").then(|| "a b&c+".to_owned())).unwrap(),
+            ),
             JobRequest::Get(id, None),
             JobRequest::Get(
                 id,

@@ -11,6 +11,7 @@ use lineside_gateway_core::{
     errors::Rejection,
     gateway::Gateway,
     response::HttpResponse,
+    routing::Egress,
     shared::Shared,
 };
 use lineside_jobs::{Job, JobId, Owner, Page, Position, Status};
@@ -140,7 +141,12 @@ impl JobService {
                 }
                 jobs.store.cancel(job.id, now()).await
             }
-            JobRequest::Retry(_) => jobs.store.retry(job.id, now()).await,
+            JobRequest::Retry(_) => {
+                if self.caller.asks_local_only() {
+                    check_local_only(jobs, job.id).await?;
+                }
+                jobs.store.retry(job.id, now()).await
+            }
             JobRequest::Get(_, Some(Watch { revision: seen, timeout })) => {
                 jobs.wait(job.id, Instant::now() + *timeout, |job| revision(job) != *seen).await
             }
@@ -158,24 +164,42 @@ impl JobService {
     async fn list(&self, filter: JobFilter) -> Result<HttpResponse, Rejection> {
         let count = filter.count();
         let Lists { mut found, missing, mut brokers, mut webhooks, mut engines } =
-            remote::lists(self, &JobRequest::List(filter)).await;
+            remote::lists(self, &JobRequest::List(filter.clone())).await;
         if let Some(jobs) = &self.jobs {
             brokers.extend(brokers::of_here(self, jobs));
             webhooks.extend(brokers::webhooks_of_here(self, jobs));
             engines.extend(replicas::of_here(self, jobs));
             let (owner, only) = (self.visible_owner(), filter.states());
-            let own = jobs.store.list(Page { owner, behind: filter.cursor, only, count, batch: None }).await;
+            let own = match filter.key.clone() {
+                Some(key) => jobs.store.find(self.caller.owner(), key).await.map(Vec::from_iter),
+                None => {
+                    jobs.store.list(Page { owner, behind: filter.cursor, only, count, batch: None }).await
+                }
+            };
             let row = |job: &Job| (Position::of(job), Prediction::of(job, None).json());
             found.extend(own.map_err(refused)?.iter().map(row));
         }
         found.sort_by_key(|(position, _)| std::cmp::Reverse(*position));
         replicas::unite(&mut found);
-        let next = found.get(count as usize - 1).map(|(last, _)| filter.next_url(*last));
+        let next = found
+            .get(count as usize - 1)
+            .filter(|_| filter.key.is_none())
+            .map(|(last, _)| filter.next_url(*last));
         found.truncate(count as usize);
         let results = found.into_iter().map(|(_, job)| job).collect();
         let list = Predictions { previous: None, next, results, missing, engines, brokers, webhooks };
         Ok(HttpResponse { compress: true, ..HttpResponse::json(StatusCode::OK, &list) })
     }
+}
+
+/// A retry runs the stored request as it is, so it cannot add the mark.
+async fn check_local_only(jobs: &Jobs, id: JobId) -> Result<(), Rejection> {
+    let Some(stored) = jobs.store.request(id).await.map_err(refused)? else { return Ok(()) };
+    let mut marks = Egress::default().forbid(true).stored();
+    if marks.all(|mark| stored.headers.contains(&mark)) {
+        return Ok(());
+    }
+    Err(Rejection::bad_request("local_only cannot be added to a job that lacks it: submit a new job with it"))
 }
 
 /// Reads a response into memory. An error has OpenAI's form, as on every route below `/v1`.

@@ -7,23 +7,25 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, StatusCode, header};
 use lineside_brokers::AUTO_ROUTE;
-use lineside_gateway_api::rerank;
+use lineside_gateway_api::{fields::PREDICT_FIELDS, rerank};
 use lineside_gateway_core::{
     auth::{Caller, Permission},
+    bounded::Object,
     encoding,
     errors::{Rejection, invalid, unknown_model},
     gateway::Gateway,
     headers,
-    inference::split_tag,
-    models,
+    inference::{Field, IgnoredFields, check_fields, split_tag},
+    models, observe,
     request_context::RequestContext,
     response::HttpResponse,
     route::{Endpoint, Operation, Route, Target},
+    routing::mark,
     shared::Shared,
     worker_pool,
 };
 use lineside_jobs::{Job, NewJob, Request, Status, StoreError, UnixMs, Webhook};
-use lineside_wire::{ModelInfo, Task};
+use lineside_wire::{Datatype, Fault, ModelInfo, TENSORS_MAX, Task};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Value, value::RawValue};
@@ -141,6 +143,7 @@ fn begin<'a>(caller: &Caller, jobs: &'a Jobs, key: Option<&str>) -> Result<Optio
 }
 
 /// Who hands in jobs, and what the cluster has: all that decides whether a request can become one.
+#[derive(Clone)]
 pub(super) struct Scope {
     shared: Arc<Shared>,
     caller: Caller,
@@ -150,6 +153,11 @@ pub(super) struct Scope {
 impl Scope {
     pub(super) fn of(gateway: &Gateway, caller: &Caller) -> Self {
         Self { shared: Arc::clone(&gateway.shared), caller: caller.clone(), models: gateway.models() }
+    }
+
+    /// The same, whose jobs stay in the cluster if `is_local_only`.
+    pub(super) fn local_only(self, is_local_only: bool) -> Self {
+        Self { caller: self.caller.local_only(is_local_only), ..self }
     }
 
     /// The name and version of the model that a request runs, if the caller may run it.
@@ -327,10 +335,35 @@ pub struct Create {
     /// 1 is the highest.
     #[serde(default)]
     priority: Option<u8>,
+    /// The part number for the inspection record.
+    #[serde(default)]
+    #[expect(dead_code, reason = "for the schema: it is read as it is in `input`")]
+    part: Option<Value>,
     /// As the header Idempotency-Key.
     #[serde(default)]
     idempotency_key: Option<String>,
 }
+
+/// The members of a [`Create`].
+const CREATE_FIELDS: &[Field] = &[
+    Field::honoured("model"),
+    Field::honoured("version"),
+    Field::honoured("input"),
+    Field::honoured("url"),
+    Field::honoured("body"),
+    Field::honoured("webhook"),
+    Field::honoured("webhook_events_filter"),
+    Field::honoured("scheduled_at"),
+    Field::honoured("cancel_after"),
+    Field::honoured("priority"),
+    Field::honoured("part"),
+    Field::honoured("idempotency_key"),
+    Field::honoured("wait_s"),
+    Field::ignored("stream", "a job has one result"),
+    Field::rejected("top_k", &[], "put it into input"),
+    Field::rejected("threshold", &[], "put it into input"),
+    Field::rejected("heatmap", &["false"], "put it into input"),
+];
 
 /// The request that a job stands for, and the model that it runs.
 struct JobSpec {
@@ -338,6 +371,10 @@ struct JobSpec {
     version: Option<String>,
     request: Request,
     priority: Option<u8>,
+    /// The part number in its `input`.
+    part: Option<String>,
+    /// The fields of its `input` that have no effect.
+    ignored: IgnoredFields,
 }
 
 impl Create {
@@ -372,9 +409,19 @@ impl Create {
             None => (named, None),
         };
         let path = model_path(name, version);
-        let request = match image(scope.model(name, version)?, input, uploaded)? {
-            Some((media, image)) => post(format!("{path}/predict{}", image_query(input)?), &media, image),
+        let mut ignored = IgnoredFields::default();
+        let model = scope.model(name, version)?;
+        // An input tensor may have that name.
+        let is_tensor = model.inputs.iter().any(|input| input.name == "part");
+        let part = if is_tensor { None } else { part_in(input.get().as_bytes())? };
+        let request = match image(model, input, uploaded)? {
+            Some((media, image)) => {
+                let query;
+                (query, ignored) = image_query(input)?;
+                post(format!("{path}/predict{query}"), &media, image)
+            }
             None => {
+                check_json_inputs(model, input)?;
                 let mut request =
                     post(format!("{path}/generate"), "application/json", input.get().to_owned().into());
                 request.headers.push((AUTO_ROUTE.0.to_owned(), AUTO_ROUTE.1.to_owned()));
@@ -382,7 +429,7 @@ impl Create {
             }
         };
         let version = version.map(ToOwned::to_owned);
-        Ok(JobSpec { model: name.to_owned(), version, request, priority: None })
+        Ok(JobSpec { model: name.to_owned(), version, request, priority: None, part, ignored })
     }
 }
 
@@ -393,7 +440,7 @@ pub(super) fn post(target: String, media: &str, body: Bytes) -> Request {
 
 /// One request of a batch.
 pub(super) fn part(scope: &Scope, url: &str, body: &RawValue) -> Result<NewJob, Rejection> {
-    let JobSpec { model, version, request, priority } = by_path(scope, url, Some(body))?;
+    let JobSpec { model, version, request, priority, .. } = by_path(scope, url, Some(body))?;
     let (request, priority) = (scope.with_egress(request), priority.unwrap_or_default());
     Ok(NewJob { owner: scope.caller.owner(), model, version, request, priority, ..NewJob::default() })
 }
@@ -416,7 +463,14 @@ fn by_path(scope: &Scope, url: &str, body: Option<&RawValue>) -> Result<JobSpec,
         scope.model_of(route.operation.endpoint, route.target.as_ref(), uri.query(), &probe)?;
     let target = uri.path_and_query().map_or("/", |path| path.as_str()).to_owned();
     let request = post(target, "application/json", Bytes::from(body.get().to_owned()));
-    Ok(JobSpec { model, version, request, priority: probe.priority() })
+    Ok(JobSpec {
+        model,
+        version,
+        request,
+        priority: probe.priority(),
+        part: None,
+        ignored: IgnoredFields::default(),
+    })
 }
 
 /// What is said of an image among the inputs.
@@ -429,29 +483,58 @@ fn said_image(input: &RawValue) -> Option<Cow<'_, str>> {
     serde_json::from_str::<Input<'_>>(input.get()).ok()?.image
 }
 
-/// The parameters of `/predict` that stand beside an image among the inputs, as a query.
-fn image_query(input: &RawValue) -> Result<String, Rejection> {
+/// The fields that stand beside an image among the inputs, as the query of `/predict`, with those that have no effect.
+fn image_query(input: &RawValue) -> Result<(String, IgnoredFields), Rejection> {
     #[derive(Deserialize)]
     struct Input {
         top_k: Option<u32>,
         threshold: Option<f64>,
         heatmap: Option<bool>,
-        local_only: Option<bool>,
     }
-    let Input { top_k, threshold, heatmap, local_only } =
-        serde_json::from_str(input.get()).map_err(|error| {
-            Rejection::bad_request(format!(
-                "input.top_k, input.threshold, input.heatmap or input.local_only is invalid: {error}"
-            ))
-        })?;
+    const OWN_FIELDS: &[Field] =
+        &[Field::honoured("image"), Field::rejected("version", &[], "write the model as NAME:VERSION")];
+
+    let ignored = check_fields(&[OWN_FIELDS, PREDICT_FIELDS], input.get().as_bytes())?;
+    let Input { top_k, threshold, heatmap } = serde_json::from_str(input.get()).map_err(|error| {
+        Rejection::bad_request(format!("input.top_k, input.threshold or input.heatmap is invalid: {error}"))
+    })?;
     let pairs = [
         top_k.map(|count| format!("top_k={count}")),
         threshold.map(|score| format!("threshold={score}")),
         heatmap.map(|is_wanted| format!("heatmap={is_wanted}")),
-        local_only.map(|is_local| format!("local_only={is_local}")),
     ];
     let query = pairs.into_iter().flatten().collect::<Vec<_>>().join("&");
-    Ok(if query.is_empty() { query } else { format!("?{query}") })
+    Ok((if query.is_empty() { query } else { format!("?{query}") }, ignored))
+}
+
+/// Rejects at once an input that could only fail when its job runs.
+fn check_json_inputs(model: &ModelInfo, input: &RawValue) -> Result<(), Rejection> {
+    let mut halves =
+        model.inputs.iter().filter(|spec| matches!(spec.datatype, Datatype::Fp16 | Datatype::Bf16));
+    let is_given = |name: &str| {
+        serde_json::from_str::<Object<'_, TENSORS_MAX>>(input.get())
+            .is_ok_and(|fields| fields.0.contains_key(name))
+    };
+    let Some(spec) = halves.find(|spec| is_given(&spec.name)) else { return Ok(()) };
+    Err(Rejection::bad_request(format!(
+        "input.{} is {}, which JSON cannot represent: send binary tensor data to /v2/models/{}/infer with the header \
+         Prefer: respond-async",
+        spec.name, spec.datatype, model.name
+    )))
+}
+
+/// The part number among the members of a JSON object.
+fn part_in(object: &[u8]) -> Result<Option<String>, Fault> {
+    #[derive(Deserialize)]
+    struct Given {
+        part: Option<Value>,
+    }
+    match serde_json::from_slice(object).ok().and_then(|given: Given| given.part) {
+        None => Ok(None),
+        Some(Value::String(text)) => observe::part_number(&text).map(Some),
+        Some(Value::Number(number)) => Ok(Some(number.to_string())),
+        Some(_) => Err(invalid("part must be a string or a number")),
+    }
 }
 
 /// The image that a request names as a file: Replicate's client hands in files before.
@@ -523,8 +606,13 @@ pub(super) async fn submit(
     let _storing = begin(caller, jobs, key.as_deref())?;
     let uploaded = uploaded(service, &create).await?;
     let _picture = uploaded.as_ref().map(|image| service.shared().bodies.reserve(image.len())).transpose()?;
-    let scope = Scope::of(&service.gateway, caller);
-    let wanted = create.wanted(&scope, target, uploaded)?;
+    let scope = Scope::of(&service.gateway, caller).local_only(mark::in_body(json));
+    let mut wanted = create.wanted(&scope, target, uploaded)?;
+    let mut ignored = check_fields(&[CREATE_FIELDS], json)?;
+    ignored.extend(&wanted.ignored);
+    if let Some(part) = wanted.part.or(part_in(json)?).or(headers.part) {
+        wanted.request.headers.push((headers::PART.to_string(), part));
+    }
     let cancel_after = create.cancel_after.as_deref().map(|time| options::duration("cancel_after", time));
     let scheduled_at = create.scheduled_at.as_deref().map(|at| options::moment("scheduled_at", at));
     let events = create.webhook_events_filter.or(headers.webhook_events);
@@ -551,5 +639,10 @@ pub(super) async fn submit(
     }
     let document = Prediction::of(&job, answer.as_ref()).json();
     let answer = HttpResponse::text(StatusCode::CREATED, "application/json", document.get().to_owned());
-    Ok(HttpResponse { headers: vec![location(&job)], compress: true, ..answer })
+    let ignored = ignored.header().map(|names| (IgnoredFields::HEADER, names));
+    Ok(HttpResponse {
+        headers: [location(&job)].into_iter().chain(ignored).collect(),
+        compress: true,
+        ..answer
+    })
 }

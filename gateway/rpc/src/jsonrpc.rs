@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use futures_util::future::join_all;
+use lineside_gateway_core::routing::mark;
 use lineside_gateway_core::{
     bounded::{List, Text},
     encoding,
@@ -22,6 +23,8 @@ pub struct Call<'a> {
     pub params: Option<&'a RawValue>,
     /// Text, a number or null, as it was written; `None` of a notification.
     pub id: Option<Id<'a>>,
+    /// Whether it forbids upstreams, in its params or beside them.
+    pub is_local_only: bool,
 }
 
 /// An id as its sender wrote it: it is given back so, whatever number it is.
@@ -187,7 +190,7 @@ fn read<'a>(entry: &'a RawValue) -> Entry<'a> {
     if members.params.is_some_and(|params| !params.get().starts_with(['{', '['])) {
         return Err((invalid("the field params must be an object or an array"), id));
     }
-    Ok(Call { method, params: members.params, id })
+    Ok(Call { method, params: members.params, id, is_local_only: mark::in_body(entry.get().as_bytes()) })
 }
 
 #[derive(Serialize)]

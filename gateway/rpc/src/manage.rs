@@ -99,7 +99,7 @@ impl ManageCall {
                 Self::ListGateways => {
                     let members = shard.cluster.members();
                     let addresses: Vec<_> = present(&members).filter_map(|member| member.http).collect();
-                    Ok(json!({"gateways": addresses}))
+                    Ok(json!({"gateways": addresses, "body_bytes_max": shard.shared.config().body_bytes_max}))
                 }
             }
         };

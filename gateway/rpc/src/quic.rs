@@ -12,6 +12,7 @@ use lineside_gateway_core::{
     inference::{Envelope, GenerationRequest, Inference, InferenceError, Inferred, TensorRequest},
     request_log::LoggedRequest,
     route,
+    routing::mark,
     shared::Shared,
     upstream_report::UpstreamReport,
 };
@@ -154,8 +155,9 @@ impl GatewayRpc {
         let shard = Arc::clone(&self.shard);
         Served::Later(Box::pin(async move {
             let decoded = decode_part::<GenerateParams>(&call.params).and_then(|params| {
-                let begun = begin(&shard, &params.model, &mut call)?;
+                let mut begun = begin(&shard, &params.model, &mut call)?;
                 let (params, prompt) = params.received(std::mem::take(&mut call.payload))?;
+                begun.1.is_local_only |= mark::in_body(&prompt);
                 Ok((begun, GenerationRequest::forwarded(params, prompt, &shard.cluster.models())))
             });
             let mut reply = call.reply;
@@ -226,7 +228,19 @@ fn begin(shard: &Shard, model: &ModelName, call: &mut Incoming) -> Result<(Logge
     context.traceparent = logged.trace(&shard.shared, context.traceparent.take());
     let timeout = call.deadline.map(|deadline| deadline - call.arrived);
     let unpaid_bytes = call.payload.len() as u64;
-    Ok((logged, Envelope { context, unpaid_bytes, ..Envelope::new(call.arrived, timeout) }))
+    let is_local_only = says_local_only(&call.params)?;
+    Ok((logged, Envelope { context, unpaid_bytes, is_local_only, ..Envelope::new(call.arrived, timeout) }))
+}
+
+/// Whether `local_only` stands beside the members of a call's params.
+fn says_local_only(params: &Bytes) -> Result<bool, Fault> {
+    #[derive(serde::Deserialize)]
+    struct Mark {
+        local_only: Option<bool>,
+    }
+    // Few calls are worth decoding twice.
+    Ok(memchr::memmem::find(params, b"local_only").is_some()
+        && decode_part::<Mark>(params)?.local_only == Some(true))
 }
 
 /// Logs a failed inference, and returns its fault.
@@ -250,7 +264,9 @@ impl Service for GatewayRpc {
         }
         let asked = self.admit(&call).and_then(|(row, caller)| {
             let asked = methods::read(&self.shard.shared, &caller, row, &Part(&call.params))?;
-            Ok((asked, row, caller))
+            let is_local_only =
+                matches!(asked, RpcCall::Work(Work::TriggerStation(_))) && says_local_only(&call.params)?;
+            Ok((asked, row, caller.local_only(is_local_only)))
         });
         let outcome = match asked {
             Ok((RpcCall::Query(query), ..)) => Ok(methods::answer_query(&self.shard, &query)),

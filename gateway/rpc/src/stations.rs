@@ -5,6 +5,7 @@
 
 use futures_util::future::BoxFuture;
 use http::StatusCode;
+use lineside_gateway_core::errors::invalid;
 use lineside_gateway_core::{
     auth::{Caller, Permission},
     errors::{Rejection, shown_name},
@@ -17,6 +18,7 @@ use lineside_wire::{Fault, FaultCode};
 use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::time::Instant;
 
 use crate::services::Shard;
@@ -112,7 +114,20 @@ pub(crate) async fn list(shard: &Shard, caller: &Caller, deadline: Instant) -> S
 /// Triggers a station for a caller that may run models.
 pub(crate) async fn trigger(shard: &Shard, caller: &Caller, params: TriggerParams) -> Result<Value, Fault> {
     let stations = shard.services.stations().ok_or_else(|| unknown_station(&params.station))?;
-    let outcome = stations.trigger(params, &|model| caller.sees_model(model)).await;
+    // The image is the station's, and follows its model's route whoever triggers it.
+    let would_leave = AtomicBool::new(false);
+    let may_trigger = |model: &str| {
+        let leaves =
+            caller.sees_model(model) && caller.asks_local_only() && shard.shared.routing.may_leave(model);
+        would_leave.store(leaves, Relaxed);
+        caller.sees_model(model) && !leaves
+    };
+    let outcome = stations.trigger(params, &may_trigger).await;
+    if would_leave.into_inner() {
+        return Err(invalid(
+            "local_only is not supported for a station whose model has a route to an upstream",
+        ));
+    }
     // By the time of a retry, another part is in front of the camera.
     let mut result = outcome.map_err(|fault| Fault { retryable: false, retry_after_ms: None, ..fault })?;
     if !sees_addresses(&shard.shared, caller) {

@@ -217,6 +217,7 @@ fn parameters() -> Value {
         "Limit": parameter("query", "limit", json!({"type": "integer", "minimum": 1, "maximum": 1000}), "Maximum number of entries."),
         "AfterId": parameter("query", "after", text(), "Pagination cursor: the last `id` of the previous \
             page."),
+        "OfIdempotencyKey": parameter("query", "idempotency_key", text(), "Only the caller's job with this key, at whichever gateway."),
         "Cursor": parameter("query", "cursor", text(), "Pagination cursor, from `next`."),
         "JobStatus": parameter("query", "status", json!({"type": "string", "enum": ["starting", "processing", "succeeded", "failed", "canceled"]}),
             "Only jobs in this state."),

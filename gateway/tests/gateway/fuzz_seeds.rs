@@ -31,6 +31,12 @@ fn every_seed_and_its_neighbours_pass_the_completions_parser() {
 }
 
 #[test]
+fn every_seed_and_its_neighbours_pass_the_checks_before_an_upstream() {
+    stable::try_all("openai", NEIGHBOURS, gateway::egress);
+    stable::try_all("bmp", NEIGHBOURS, gateway::egress);
+}
+
+#[test]
 fn every_seed_and_its_neighbours_pass_the_batch_file_parser() {
     stable::try_all("openai", NEIGHBOURS, gateway::batch_file);
 }

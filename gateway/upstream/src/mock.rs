@@ -19,6 +19,13 @@ use crate::{
     config::{Protocol, UpstreamConfig},
 };
 
+/// An upstream that is known to read binary tensors, so that no scripted response goes to that question.
+pub(crate) fn upstream(config: UpstreamConfig) -> Arc<Upstream> {
+    let upstream = Upstream::new(config, Arc::default());
+    *upstream.extensions() = Some(Arc::new(crate::oip::Extensions::binary()));
+    upstream
+}
+
 /// Answers requests with its responses in order, and repeats the last.
 pub(crate) struct Mock {
     /// `http://127.0.0.1:PORT`
@@ -127,7 +134,7 @@ impl Mock {
 
     /// An upstream `hq` at this server, without a budget.
     pub(crate) fn upstream(&self, protocol: Protocol) -> Arc<Upstream> {
-        Upstream::new(self.config(protocol), Arc::default())
+        upstream(self.config(protocol))
     }
 
     pub(crate) fn requests(&self) -> Vec<MockRequest> {

@@ -1,6 +1,8 @@
-//! The Open Inference Protocol over HTTP, with Triton's extensions for binary tensors and classification.
+//! The Open Inference Protocol over HTTP, with Triton's extensions for binary tensors and classification where the
+//! server lists them.
 
 mod json_data;
+mod request;
 mod response;
 
 use std::{ops::Range, sync::Arc};
@@ -8,18 +10,16 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use http::HeaderName;
 use lineside_disk::FileWorker;
-use lineside_wire::{
-    InferParams, ModelInfo, ModelState, ModelVersion, PayloadBuilder, TensorSpec, aligned_len,
-};
+use lineside_wire::{InferParams, ModelInfo, ModelState, ModelVersion, PayloadBuilder, TensorSpec};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::{
-    Forwarding, Upstream, UpstreamError, UpstreamReply,
+    Forwarding, Upstream, UpstreamError, UpstreamFailure, UpstreamReply,
     exchange::{Exchange, HttpCall},
 };
+pub(crate) use request::Extensions;
 use response::Layout;
 pub use response::fuzz_response;
 
@@ -28,6 +28,9 @@ const JSON_LENGTH: HeaderName = HeaderName::from_static("inference-header-conten
 
 /// From this length on, JSON is decoded on a thread of its own: it takes about a millisecond.
 const LARGE_JSON_BYTES_MIN: usize = 256 << 10;
+
+/// How many times as long as its bytes a tensor usually is in JSON.
+const JSON_TIMES: usize = 4;
 
 /// All but the unreserved characters of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -38,8 +41,7 @@ pub(crate) async fn infer(
     payload: &PayloadBuilder,
     forwarding: Forwarding<'_>,
 ) -> Result<UpstreamReply, UpstreamError> {
-    let call = request(params, payload, forwarding.model);
-    let call = call.ok_or_else(|| upstream.unsupported("the payload is shorter than its tensors"))?;
+    let call = encode(upstream, params, payload, forwarding).await?;
     let mut exchange = upstream.send(call, forwarding).await?;
     let (json, mut binary) = read_json(&mut exchange, forwarding).await?;
     let layout = if json.len() < LARGE_JSON_BYTES_MIN {
@@ -78,6 +80,8 @@ pub(crate) async fn describe(
     let Metadata { versions, inputs, outputs } =
         metadata.map_err(|error| malformed(&mut exchange, &error.to_string()))?;
     exchange.succeed(None);
+    // So that no request has to ask.
+    extensions(upstream, deadline).await;
     let latest = versions.iter().flatten().filter_map(|version| version.parse().ok()).max();
     Ok(ModelInfo {
         name: model.parse().or_else(|_| "upstream".parse()).expect("the placeholder is a valid name"),
@@ -111,40 +115,67 @@ pub(crate) fn malformed(exchange: &mut Exchange, problem: &str) -> UpstreamError
     exchange.fail(format_args!("its response is malformed: {problem}"))
 }
 
-/// `None` if the payload is shorter than its tensors.
-fn request(params: &InferParams, payload: &PayloadBuilder, model: &str) -> Option<HttpCall> {
-    let json = Bytes::from(request_json(params).to_string());
-    let json_length = json.len();
-    let (pieces, mut body, mut end) = (payload.clone().into_chunks(), vec![json], 0);
-    for input in &params.inputs {
-        // A payload has padding between its tensors, and a body has none.
-        let start = aligned_len(end)?;
-        end = start.checked_add(input.byte_length.try_into().ok()?).filter(|end| *end <= payload.length())?;
-        body.extend(slice(&pieces, start..end));
+/// Encodes a request in the best form that the server reads.
+async fn encode(
+    upstream: &Arc<Upstream>,
+    params: &InferParams,
+    payload: &PayloadBuilder,
+    forwarding: Forwarding<'_>,
+) -> Result<HttpCall, UpstreamError> {
+    const BINARY: &str = "binary_tensor_data";
+
+    let tensors = request::inputs(params, payload);
+    let tensors = tensors.ok_or_else(|| upstream.unsupported("the payload is shorter than its tensors"))?;
+    let extensions = extensions(upstream, forwarding.deadline).await;
+    if extensions.has(BINARY) {
+        return Ok(request::binary(params, tensors, forwarding.model));
     }
-    let mut call =
-        HttpCall::post(model_path(model, params.version) + "/infer", "application/octet-stream", body);
-    call.headers.insert(JSON_LENGTH, json_length.into());
-    Some(call)
+    if !params.classification.is_empty() && !extensions.has("classification") {
+        return Err(upstream.unsupported("it lacks the extension `classification`"));
+    }
+    let call = if payload.length() < LARGE_JSON_BYTES_MIN / JSON_TIMES {
+        request::json(params, &tensors, forwarding.model)
+    } else {
+        // A failure here would claim that the request has run.
+        let no_memory = |_| upstream.unsupported("the gateway has no memory to write it as JSON");
+        (forwarding.reserve)(payload.length().saturating_mul(JSON_TIMES)).map_err(no_memory)?;
+        let (params, tensors, model) = (params.clone(), tensors.clone(), forwarding.model.to_owned());
+        let encoded = FileWorker::default().run(move || request::json(&params, &tensors, &model)).await;
+        encoded.map_err(|error| error.to_string())
+    };
+    match call {
+        Ok(call) => Ok(call),
+        Err(problem) if extensions.lacks(BINARY) => {
+            Err(upstream.unsupported(format_args!("{problem}, and it lacks the extension `{BINARY}`")))
+        }
+        // A server that lists nothing may still read it.
+        Err(_) => Ok(request::binary(params, tensors, forwarding.model)),
+    }
 }
 
-fn request_json(params: &InferParams) -> Value {
-    let inputs = params.inputs.iter().map(|input| {
-        let parameters = json!({ "binary_data_size": input.byte_length });
-        json!({ "name": input.name, "datatype": input.datatype, "shape": input.shape, "parameters": parameters })
-    });
-    let outputs = params.outputs.iter().map(|name| match params.classification.get(name) {
-        Some(count) => {
-            json!({ "name": name, "parameters": { "binary_data": true, "classification": count } })
-        }
-        None => json!({ "name": name, "parameters": { "binary_data": true } }),
-    });
-    let mut request = json!({ "inputs": Value::from_iter(inputs), "parameters": params.parameters });
-    request["parameters"]["binary_data_output"] = true.into();
-    if !params.outputs.is_empty() {
-        request["outputs"] = outputs.collect();
+/// Returns what the server lists, and asks it if that is not known. Probes renew it.
+async fn extensions(upstream: &Arc<Upstream>, deadline: Instant) -> Arc<Extensions> {
+    if let Some(known) = upstream.extensions().clone() {
+        return known;
     }
-    request
+    // The request that waits for this needs most of its time.
+    let now = Instant::now();
+    let forwarding = Forwarding::control("", now + deadline.saturating_duration_since(now) / 4);
+    let metadata = async {
+        let mut exchange = upstream.send(HttpCall::get("/v2"), forwarding).await?;
+        let body = exchange.body(forwarding).await?;
+        exchange.succeed(None);
+        Ok::<_, UpstreamError>(body)
+    };
+    match metadata.await {
+        Ok(metadata) => upstream.learn_extensions(&metadata),
+        // A proxy may pass on only the paths of models. Binary tensors are what Triton's clients send.
+        Err(error) if matches!(error.failure, UpstreamFailure::Missing | UpstreamFailure::Rejected) => {
+            *upstream.extensions() = Some(Arc::new(Extensions::binary()));
+        }
+        Err(_) => {}
+    }
+    upstream.extensions().clone().unwrap_or_else(|| Arc::new(Extensions::binary()))
 }
 
 /// Reads a response's JSON. Also returns the bytes that came behind it, unless the body has ended.

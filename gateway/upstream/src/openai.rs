@@ -9,6 +9,7 @@ mod embeddings;
 mod errors;
 mod events;
 pub mod fuzzing;
+mod images;
 mod logprobs;
 mod models;
 mod request;

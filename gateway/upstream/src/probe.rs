@@ -95,7 +95,10 @@ impl Upstream {
         let forwarding = Forwarding::control("", deadline);
         let sent = Box::pin(self.attempt(url, &call, forwarding, Instant::now())).await;
         let mut exchange = sent.map_err(|failure| self.error(failure, false))?;
-        if serde_json::from_slice::<IgnoredAny>(&exchange.body(forwarding).await?).is_err() {
+        let metadata = exchange.body(forwarding).await?;
+        // Another server may have taken the place of the one that was there.
+        self.learn_extensions(&metadata);
+        if serde_json::from_slice::<IgnoredAny>(&metadata).is_err() {
             return Err(exchange.fail("its response is not JSON: check its `urls` and `protocol`"));
         }
         exchange.succeed(None);

@@ -38,6 +38,8 @@ pub struct Upstream {
     pub(crate) probers: Vec<Notify>,
     /// The longest timeout that a Lineside upstream is known to take.
     pub(crate) timeout_ms_max: AtomicU32,
+    /// Of the Open Inference Protocol; `None` until the server has listed them.
+    extensions: Mutex<Option<Arc<oip::Extensions>>>,
 }
 
 /// An upstream as one gateway sees it now.
@@ -68,6 +70,9 @@ impl Upstream {
             credentials: CredentialCache::new(config.clone()),
             probers: config.urls.iter().map(|_| Notify::new()).collect(),
             timeout_ms_max: LINESIDE_TIMEOUT_MS_MAX.into(),
+            extensions: Mutex::new(
+                (config.protocol != Protocol::Oip).then(|| Arc::new(oip::Extensions::binary())),
+            ),
             config,
             budget,
         })
@@ -194,6 +199,19 @@ impl Upstream {
             .timeout
             .and_then(|timeout| now.checked_add(timeout))
             .map_or(deadline, |end| end.min(deadline))
+    }
+
+    pub(crate) fn extensions(&self) -> MutexGuard<'_, Option<Arc<oip::Extensions>>> {
+        self.extensions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Takes in the response to `GET /v2`.
+    pub(crate) fn learn_extensions(&self, metadata: &[u8]) {
+        if self.config.protocol == Protocol::Oip
+            && let Ok(extensions) = serde_json::from_slice(metadata)
+        {
+            *self.extensions() = Some(Arc::new(extensions));
+        }
     }
 
     pub(crate) fn admission(&self) -> MutexGuard<'_, Admission> {

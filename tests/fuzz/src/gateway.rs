@@ -21,6 +21,11 @@ pub fn completions(bytes: &[u8]) {
     lineside_gateway::fuzzing::completions(bytes);
 }
 
+/// Any body that may leave the cluster. It is part of the targets `openai` and `bmp`.
+pub fn egress(bytes: &[u8]) {
+    lineside_gateway::fuzzing::egress(bytes);
+}
+
 /// The input file of a batch. It is part of the target `openai`.
 pub fn batch_file(bytes: &[u8]) {
     lineside_gateway::fuzzing::batch_file(bytes);

@@ -16,7 +16,7 @@ mod wire;
 pub use certs::{enrolment, identity, token};
 pub use gateway::{jsonrpc, oip};
 pub use mesh::serve;
-pub use node::{bmp, gguf, model, pipeline, table, tool_calls};
+pub use node::{gguf, model, pipeline, table, tool_calls};
 pub use prediction::prediction;
 pub use records::records;
 pub use station::{camera, modbus};
@@ -28,4 +28,11 @@ pub fn openai(bytes: &[u8]) {
     gateway::responses(bytes);
     gateway::completions(bytes);
     gateway::batch_file(bytes);
+    gateway::egress(bytes);
+}
+
+/// An image, as a gateway and a node read it.
+pub fn bmp(bytes: &[u8]) {
+    gateway::egress(bytes);
+    node::bmp(bytes);
 }

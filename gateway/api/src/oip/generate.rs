@@ -61,6 +61,13 @@ pub fn parse(body: &[u8], model: &ModelInfo, version: Option<ModelVersion>) -> R
         }
     }
     let (inputs, payload) = inputs(&mut fields.0, model)?;
+    // As a parameter it would reach the node, and another version would run.
+    if ["version", "model_version"]
+        .iter()
+        .any(|name| fields.0.get(*name).is_some_and(|value| value.get() != "null"))
+    {
+        return Err(invalid("a version in the body is not supported: name it in the path"));
+    }
     let mut parameters = Parameters::new();
     for (name, value) in fields.0 {
         let value = parameter(&name, value)
@@ -82,7 +89,18 @@ pub fn parse(body: &[u8], model: &ModelInfo, version: Option<ModelVersion>) -> R
     };
     let made = payload.length();
     let wants = Wants::default();
-    Ok(InferRequest { id, params, payload, made, wants, timeout, priority, session, affinity })
+    Ok(InferRequest {
+        id,
+        params,
+        payload,
+        made,
+        wants,
+        timeout,
+        priority,
+        session,
+        affinity,
+        ignored: Default::default(),
+    })
 }
 
 /// Takes the fields that are inputs.

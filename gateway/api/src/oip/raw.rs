@@ -46,6 +46,7 @@ pub fn raw_request(model: &ModelInfo, body: &Bytes) -> Result<InferRequest, Faul
         },
         payload,
         made: 0,
+        ignored: Default::default(),
         wants: Wants { form: Form::Binary, ..Wants::default() },
         timeout: None,
         priority: 0,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use lineside_gateway_core::{
     bounded::{List, Named, Object},
     headers::AFFINITY_BYTES_MAX,
-    inference::TensorRequest,
+    inference::{FIELDS_MAX, IgnoredFields, TensorRequest, check_members},
     shared_memory::{Access, Destination, Place},
 };
 use lineside_wire::{
@@ -22,6 +22,7 @@ use super::{
     input::{Beside, Inputs, is_base64},
     invalid,
 };
+use crate::fields::{INFER_FIELDS, RPC_FIELDS};
 
 /// Most parameters of a request: a document of 64 KiB must hold them on their way to the node.
 pub(super) const PARAMETERS_MAX: usize = 64;
@@ -48,6 +49,8 @@ pub struct InferRequest {
     pub session: Option<String>,
     /// Calls with the same key go to one node while that has room.
     pub affinity: Option<String>,
+    /// Its members that have no effect.
+    pub ignored: IgnoredFields,
 }
 
 impl InferRequest {
@@ -102,13 +105,14 @@ impl Wants {
 struct Envelope<'a> {
     /// Read only where no path names the model.
     model: Option<&'a RawValue>,
-    /// The same.
     version: Option<&'a RawValue>,
     id: Option<String>,
     encoding: Option<String>,
     parameters: Option<Object<'a, PARAMETERS_MAX>>,
     has_inputs: bool,
     outputs: Option<List<Named<Output>, TENSORS_MAX>>,
+    /// The members beyond the protocol's.
+    others: Vec<(String, &'a RawValue)>,
 }
 
 #[derive(Deserialize)]
@@ -164,7 +168,36 @@ pub fn parse(
     let beside = beside.into();
     let memory = beside.memory.clone();
     let (envelope, inputs) = envelope(Cursor::new(json, "the body is not an inference request"), beside)?;
+    let version = match envelope.version {
+        None => version,
+        Some(named) => with_version(version, named)?,
+    };
     understand(envelope, inputs, &memory, (model, version))
+}
+
+/// The version of a request whose body names one, perhaps beside its path.
+#[cold]
+fn with_version(of_path: Option<ModelVersion>, named: &RawValue) -> Result<Option<ModelVersion>, Fault> {
+    let named = named.get().trim_matches('"');
+    if named.is_empty() {
+        return Ok(of_path);
+    }
+    let named = named
+        .parse()
+        .map_err(|_| invalid(format!("version is {:?}, which is no version", excerpt(named))))?;
+    if of_path.is_some_and(|of_path| of_path != named) {
+        return Err(invalid("the request names two versions: name one"));
+    }
+    Ok(Some(named))
+}
+
+/// Checks the members that the protocol does not have.
+#[cold]
+fn check_others(envelope: &Envelope<'_>) -> Result<IgnoredFields, Fault> {
+    let given = [("parameters", envelope.parameters.is_some()), ("outputs", envelope.outputs.is_some())];
+    let given = given.into_iter().filter(|(_, is_given)| *is_given).map(|(name, _)| (name, ""));
+    let others = envelope.others.iter().map(|(name, value)| (name.as_str(), value.get()));
+    check_members(&[INFER_FIELDS, RPC_FIELDS], others.chain(given))
 }
 
 fn envelope(mut cursor: Cursor<'_>, beside: Beside) -> Result<(Envelope<'_>, Inputs), Fault> {
@@ -185,7 +218,11 @@ fn envelope(mut cursor: Cursor<'_>, beside: Beside) -> Result<(Envelope<'_>, Inp
                 false
             }
             _ => {
-                cursor.value::<serde::de::IgnoredAny>()?;
+                let value = cursor.value()?;
+                // One more than the limit, which is then reported.
+                if envelope.others.len() <= FIELDS_MAX {
+                    envelope.others.push((String::from_utf8_lossy(member).into_owned(), value));
+                }
                 false
             }
         };
@@ -209,6 +246,8 @@ fn understand(
     (model, version): (ModelName, Option<ModelVersion>),
 ) -> Result<InferRequest, Fault> {
     let inputs = inputs.finish()?;
+    let ignored =
+        if envelope.others.is_empty() { IgnoredFields::default() } else { check_others(&envelope)? };
     let mut wants = Wants::default();
     let mut classification = BTreeMap::new();
     let outputs = match envelope.outputs {
@@ -237,6 +276,7 @@ fn understand(
         priority,
         session,
         affinity,
+        ignored,
     })
 }
 

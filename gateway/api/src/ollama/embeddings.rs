@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use lineside_gateway_core::{
     errors::{Rejection, invalid},
+    inference::Field,
     request_context::RequestContext,
     response::HttpResponse,
 };
@@ -21,9 +22,6 @@ struct Request<'a> {
     model: Cow<'a, str>,
     #[serde(borrow)]
     input: &'a RawValue,
-    dimensions: Option<u32>,
-    truncate: Option<bool>,
-    local_only: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -32,7 +30,6 @@ struct OneRequest<'a> {
     model: Cow<'a, str>,
     #[serde(borrow)]
     prompt: &'a RawValue,
-    local_only: Option<bool>,
 }
 
 /// What `/api/embed` answers.
@@ -59,11 +56,10 @@ pub struct Embedding {
 pub(super) async fn embed(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     let begun = Instant::now();
     let (body, room) = ctx.json().await?;
-    let Request { model, input, dimensions, truncate, local_only } = read(&body)?;
+    let Request { model, input } = read(&body)?;
     let input = body.slice_ref(input.get().as_bytes());
-    let options = EmbedOptions { dimensions, truncate, prompt: None };
-    let inference = ctx.inference()?.local_only(local_only);
-    let vectors = Vectors::of(inference, room, (&model, None), input, options).await?;
+    let options = EmbedOptions::read(&[Field::honoured("input")], &body)?;
+    let vectors = Vectors::of(ctx.inference()?, room, &model, input, options).await?;
     let (embeddings, tokens) = vectors.numbers()?;
     let total_duration = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
     let answer =
@@ -73,13 +69,13 @@ pub(super) async fn embed(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, 
 
 pub(super) async fn embed_one(ctx: &mut RequestContext<'_>) -> Result<HttpResponse, Rejection> {
     let (body, room) = ctx.json().await?;
-    let OneRequest { model, prompt, local_only } = read(&body)?;
+    let OneRequest { model, prompt } = read(&body)?;
     if !prompt.get().starts_with('"') {
         return Err(invalid("prompt must be a string: /api/embed takes several").into());
     }
     let input = body.slice_ref(prompt.get().as_bytes());
-    let inference = ctx.inference()?.local_only(local_only);
-    let vectors = Vectors::of(inference, room, (&model, None), input, EmbedOptions::default()).await?;
+    let options = EmbedOptions::read(&[Field::honoured("prompt")], &body)?;
+    let vectors = Vectors::of(ctx.inference()?, room, &model, input, options).await?;
     let embedding = vectors.numbers()?.0.pop().unwrap_or_default();
     vectors.answer(&Embedding { embedding })
 }

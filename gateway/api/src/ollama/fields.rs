@@ -2,11 +2,7 @@
 
 use lineside_gateway_core::inference::Field;
 
-const IMAGES: Field = Field::rejected(
-    "images",
-    &["[]"],
-    "language models here read only text; send images to /v2/models/MODEL/predict",
-);
+const IMAGES: Field = Field::honoured("images");
 const KEEP_ALIVE: Field = Field::ignored("keep_alive", "the cluster decides when a model is loaded");
 const SHIFT: Field = Field::ignored("shift", "a response that fills the context ends with `length`");
 const RUNNER: Field = Field::ignored("runner", ENGINE);
@@ -30,6 +26,7 @@ pub const CHAT_FIELDS: &[Field] = &[
     Field::honoured("truncate"),
     Field::honoured("logprobs"),
     Field::honoured("top_logprobs"),
+    Field::rejected("images", &["[]"], "put them into a message"),
     KEEP_ALIVE,
     SHIFT,
     RUNNER,
@@ -73,9 +70,10 @@ pub const MESSAGE_FIELDS: &[Field] = &[
     IMAGES,
 ];
 
-/// The fields of `options`.
+/// The fields of `options`. They are also read beside it, where callers of other APIs put them.
 pub const OPTION_FIELDS: &[Field] = &[
     Field::honoured("num_predict"),
+    Field::honoured("max_tokens"),
     Field::honoured("temperature"),
     Field::honoured("top_k"),
     Field::honoured("top_p"),
@@ -83,6 +81,7 @@ pub const OPTION_FIELDS: &[Field] = &[
     Field::honoured("seed"),
     Field::honoured("stop"),
     Field::honoured("repeat_penalty"),
+    Field::honoured("repetition_penalty"),
     Field::honoured("repeat_last_n"),
     Field::honoured("presence_penalty"),
     Field::honoured("frequency_penalty"),
@@ -104,6 +103,12 @@ pub const OPTION_FIELDS: &[Field] = &[
     Field::ignored("embedding_only", ENGINE),
     Field::ignored("use_mmap", ENGINE),
     Field::ignored("use_mlock", ENGINE),
+    Field::rejected("stop_sequences", &["[]"], "use stop"),
+    Field::rejected("max_output_tokens", &[], "use num_predict"),
+    Field::rejected("min_tokens", &["0"], "leave it out"),
+    Field::rejected("max_new_tokens", &[], "use num_predict"),
+    Field::rejected("response_format", &[], "use format"),
+    Field::rejected("image", &[r#""""#], "use images"),
     Field::rejected("mirostat", &["0"], OTHER_SAMPLER),
     Field::rejected("typical_p", &["1", "0"], OTHER_SAMPLER),
     Field::rejected("tfs_z", &["1", "0"], OTHER_SAMPLER),

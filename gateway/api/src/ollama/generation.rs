@@ -25,7 +25,7 @@ pub(super) async fn answer(ctx: &mut RequestContext<'_>, form: Form) -> Result<H
     let body = lenient::repair_surrogates(body);
     let request = Request::read(&body, form)?;
     let shared = Arc::clone(ctx.shared());
-    let inference = ctx.inference()?.local_only(request.common.local_only);
+    let inference = ctx.inference()?.ignoring(&request.ignored);
     let model = inference.language_model(Some(&request.common.model), None)?;
     let options = request.options(&model.capabilities, model.has_route)?;
     let begun = Instant::now();

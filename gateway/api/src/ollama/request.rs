@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use lineside_gateway_core::{
-    bounded::List,
+    bounded::{List, Object},
     errors::invalid,
-    inference::{GenerationOptions, Prompt, Stops, check_fields, effort_of_word},
+    inference::{FIELDS_MAX, GenerationOptions, IgnoredFields, Prompt, Stops, check_fields, effort_of_word},
     lenient,
 };
 use lineside_wire::{Fault, TextModel};
@@ -25,6 +25,9 @@ pub(super) struct Request<'a> {
     pub(super) common: Common<'a>,
     /// `None` in a request that only loads or unloads the model.
     input: Option<Input<'a>>,
+    /// The members of `options`, and those that stand beside it.
+    options: Vec<u8>,
+    pub(super) ignored: IgnoredFields,
 }
 
 /// The fields that both routes have.
@@ -33,7 +36,6 @@ pub(super) struct Common<'a> {
     #[serde(borrow)]
     pub(super) model: Cow<'a, str>,
     pub(super) stream: Option<bool>,
-    pub(super) local_only: Option<bool>,
     #[serde(default, borrow)]
     options: Option<&'a RawValue>,
     /// `json`, or a schema.
@@ -58,6 +60,7 @@ enum Input<'a> {
         prompt: Box<RawValue>,
         messages: Option<Box<RawValue>>,
         has_system: bool,
+        has_images: bool,
     },
 }
 
@@ -77,6 +80,7 @@ struct GenerateFields<'a> {
     #[serde(default, borrow)]
     system: Text<'a>,
     raw: Option<bool>,
+    images: Option<Vec<String>>,
 }
 
 /// The `options` beside those of [`Sampling`](lineside_wire::Sampling).
@@ -86,13 +90,14 @@ struct Options {
     /// Zero and less is no limit.
     #[serde(deserialize_with = "lenient::whole")]
     num_predict: Option<i64>,
+    #[serde(deserialize_with = "lenient::whole")]
+    max_tokens: Option<i64>,
     repeat_penalty: Option<f32>,
     #[serde(deserialize_with = "lenient::whole")]
     repeat_last_n: Option<i64>,
     presence_penalty: Option<f32>,
     frequency_penalty: Option<f32>,
     stop: Option<Stops>,
-    local_only: Option<bool>,
 }
 
 impl<'a> Request<'a> {
@@ -100,21 +105,27 @@ impl<'a> Request<'a> {
         let mut common: Common<'_> = read(body)?;
         // PHP writes an empty map as an empty list.
         common.options.take_if(|options| serde_json::from_str::<[u8; 0]>(options.get()).is_ok());
-        if let Some(options) = common.options {
-            check_fields(&[OPTION_FIELDS], options.get().as_bytes())?;
-        }
+        let nested = common.options.map_or("{}", RawValue::get).as_bytes();
+        let mut ignored = check_fields(&[OPTION_FIELDS], nested)?;
+        let own = if matches!(form, Form::Messages) { CHAT_FIELDS } else { GENERATE_FIELDS };
+        ignored.extend(&check_fields(&[own, OPTION_FIELDS], body)?);
+        let Object::<FIELDS_MAX>(mut options) = read(body)?;
+        options.retain(|name, _| OPTION_FIELDS.iter().any(|field| field.name == name));
+        options.extend(
+            read::<Object<'_, FIELDS_MAX>>(nested)?.0.into_iter().filter(|(_, value)| value.get() != "null"),
+        );
         let input = match form {
             Form::Messages => chat_input(body)?,
             Form::Prompt => generate_input(body)?,
         };
-        Ok(Self { common, input })
+        Ok(Self { common, input, options: serde_json::to_vec(&options).expect("it was JSON"), ignored })
     }
 
     /// Returns the prompt, or `None` if the request has none.
     pub(super) fn prompt(&self, model: &TextModel) -> Option<Prompt<'_>> {
         Some(match self.input.as_ref()? {
             &Input::Chat { messages, tools, .. } => Prompt::Chat { messages, tools },
-            Input::Generate { messages: Some(messages), .. } if model.chats => {
+            Input::Generate { messages: Some(messages), has_images, .. } if model.chats || *has_images => {
                 Prompt::Chat { messages, tools: None }
             }
             Input::Generate { prompt, .. } => Prompt::Text { prompt },
@@ -123,8 +134,8 @@ impl<'a> Request<'a> {
 
     /// Returns the options for this model. Of one that `has_route`, only the target knows whether it reasons.
     pub(super) fn options(&self, model: &TextModel, has_route: bool) -> Result<GenerationOptions, Fault> {
-        let Common { options, format, logprobs, top_logprobs, .. } = self.common;
-        let json = options.map_or("{}", RawValue::get).as_bytes();
+        let Common { format, logprobs, top_logprobs, .. } = self.common;
+        let json = &self.options[..];
         let options: Options = read(json)?;
         if matches!(self.input, Some(Input::Generate { has_system: true, .. })) && !model.chats {
             let name = &self.common.model;
@@ -137,14 +148,13 @@ impl<'a> Request<'a> {
         // Older nodes know only the template's variable.
         let disables_thinking = reasoning_effort.take_if(|effort| *effort == "none" && !is_current);
         Ok(GenerationOptions {
-            max_tokens: options.num_predict.filter(|max| *max > 0),
+            max_tokens: options.num_predict.or(options.max_tokens).filter(|max| *max > 0),
             sampling: read(json)?,
             repeat_penalty: options.repeat_penalty,
             repeat_last_n: options.repeat_last_n,
             presence_penalty: options.presence_penalty,
             frequency_penalty: options.frequency_penalty,
             stop: options.stop,
-            local_only: options.local_only,
             response_format: format.map(response_format).transpose()?,
             logprobs: (logprobs == Some(true)).then(|| top_logprobs.unwrap_or(0)),
             chat_template_kwargs: disables_thinking.map(|_| raw_json(&json!({"enable_thinking": false}))),
@@ -185,7 +195,6 @@ impl<'a> Request<'a> {
 }
 
 fn chat_input(body: &[u8]) -> Result<Option<Input<'_>>, Fault> {
-    check_fields(&[CHAT_FIELDS], body)?;
     let ChatFields { messages, tools, truncate } = read(body)?;
     let Some(messages) = messages else { return Ok(None) };
     let list: List<&RawValue, MESSAGES_MAX> = read(messages.get().as_bytes())?;
@@ -200,9 +209,15 @@ fn chat_input(body: &[u8]) -> Result<Option<Input<'_>>, Fault> {
 }
 
 fn generate_input(body: &[u8]) -> Result<Option<Input<'_>>, Fault> {
-    check_fields(&[GENERATE_FIELDS], body)?;
-    let GenerateFields { prompt, system, raw } = read(body)?;
-    let Some(prompt) = prompt.filter(|prompt| !prompt.is_empty()) else { return Ok(None) };
+    let GenerateFields { prompt, system, raw, images } = read(body)?;
+    let (prompt, images) = (prompt.unwrap_or_default(), images.unwrap_or_default());
+    let has_images = !images.is_empty();
+    if prompt.is_empty() && !has_images {
+        return Ok(None);
+    }
+    if raw == Some(true) && has_images {
+        return Err(invalid("images need the chat template: leave out `images` or `raw`"));
+    }
     let system = system.filter(|system| !system.is_empty());
     let has_system = system.is_some();
     if raw == Some(true) && has_system {
@@ -210,9 +225,13 @@ fn generate_input(body: &[u8]) -> Result<Option<Input<'_>>, Fault> {
     }
     let messages = (raw != Some(true)).then(|| {
         let system = system.map(|text| json!({"role": "system", "content": text}));
-        raw_json(&system.into_iter().chain([json!({"role": "user", "content": prompt})]).collect())
+        let mut user = json!({"role": "user", "content": prompt});
+        if has_images {
+            user["images"] = images.into();
+        }
+        raw_json(&system.into_iter().chain([user]).collect())
     });
-    Ok(Some(Input::Generate { prompt: raw_json(&json!(prompt)), messages, has_system }))
+    Ok(Some(Input::Generate { prompt: raw_json(&json!(prompt)), messages, has_system, has_images }))
 }
 
 /// Translates `format` into OpenAI's `response_format`.

@@ -78,7 +78,7 @@ async fn answer(
     ctx.may(Permission::Infer, name.map(|name| split_tag(name).0))?;
     let parsed = parse(&body).map_err(wrong)?;
     let gateway = ctx.gateway;
-    let inference = ctx.inference()?;
+    let inference = ctx.inference()?.ignoring(&parsed.options.ignored);
     let model = inference.language_model(name, None)?;
     let mut requests = Vec::new();
     for prompt in parsed.prompts() {

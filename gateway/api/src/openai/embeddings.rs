@@ -9,7 +9,10 @@ use lineside_gateway_core::{
     body::Reservation,
     encoding,
     errors::{Rejection, invalid},
-    inference::{Inference, InferenceError, TaskBody, TaskInput, TaskResponse, TaskRoute, split_tag},
+    inference::{
+        Field, IgnoredFields, Inference, InferenceError, TaskBody, TaskInput, TaskResponse, TaskRoute,
+        check_fields, split_tag,
+    },
     request_context::RequestContext,
     response::HttpResponse,
     worker_pool,
@@ -17,9 +20,10 @@ use lineside_gateway_core::{
 use lineside_wire::{Datatype, Fault, FaultCode, Parameter, Parameters, Task};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
-use serde_json::value::RawValue;
+use serde_json::{Value, value::RawValue};
 
 use super::input;
+use crate::fields::{EMBED_FIELDS, RPC_FIELDS};
 
 /// Longest vector that a client can ask for: more than any model gives.
 const DIMENSIONS_MAX: u32 = 1 << 20;
@@ -27,30 +31,29 @@ const DIMENSIONS_MAX: u32 = 1 << 20;
 /// Longest name of a prompt. It travels in the head of a call, and real ones are a word or two.
 const PROMPT_NAME_BYTES_MAX: usize = 256;
 
-/// What is read of a request; the rest is passed over.
+/// A vector of length 1 is this close to it, also after 16-bit floats.
+const UNIT_TOLERANCE: f64 = 1e-2;
+
+/// The fields beside the options that all formats share.
+const OWN_FIELDS: &[Field] = &[Field::honoured("input"), Field::honoured("encoding_format")];
+
+/// The fields of a request beside its options.
 #[derive(Deserialize)]
 struct Fields<'a> {
     model: String,
-    version: Option<String>,
     #[serde(borrow)]
     input: &'a RawValue,
     #[serde(default, borrow)]
     encoding_format: Option<Cow<'a, str>>,
-    dimensions: Option<u32>,
-    prompt_name: Option<String>,
-    input_type: Option<String>,
-    local_only: Option<bool>,
 }
 
 /// A decoded request, over HTTP or JSON-RPC.
 pub struct EmbeddingsRequest {
     pub model: String,
-    version: Option<String>,
     /// As JSON.
     input: Bytes,
     encoding: Encoding,
     options: EmbedOptions,
-    local_only: Option<bool>,
 }
 
 /// How vectors are written.
@@ -88,15 +91,17 @@ impl EmbeddingsRequest {
         let fields: Fields<'_> = serde_json::from_slice(json).map_err(|error| {
             encoding::or_encoding(json, invalid(format!("the body is not an embeddings request: {error}")))
         })?;
-        let prompt = prompt(fields.prompt_name, fields.input_type.as_deref())?;
         Ok(Self {
             model: fields.model,
-            version: fields.version,
             input: json.slice_ref(fields.input.get().as_bytes()),
             encoding: encoding(fields.encoding_format.as_deref())?,
-            options: EmbedOptions { dimensions: fields.dimensions, truncate: None, prompt },
-            local_only: fields.local_only,
+            options: EmbedOptions::read(OWN_FIELDS, json)?,
         })
+    }
+
+    /// The request's fields that have no effect.
+    pub const fn ignored(&self) -> &IgnoredFields {
+        &self.options.ignored
     }
 
     /// Runs it, and encodes the response.
@@ -104,10 +109,8 @@ impl EmbeddingsRequest {
     /// # Errors
     /// The model or the input is invalid, or the call fails.
     pub async fn run(self, inference: Inference<'_>, room: Reservation) -> Result<TaskBody, InferenceError> {
-        let Self { model, version, input, encoding, options, local_only } = self;
-        let inference = inference.local_only(local_only);
-        let Vectors { done, items } =
-            Vectors::of(inference, room, (&model, version.as_deref()), input, options).await?;
+        let Self { model, input, encoding, options } = self;
+        let Vectors { done, items } = Vectors::of(inference, room, &model, input, options).await?;
         done.encode(0, move |done| written(done, items, &model, encoding)).await
     }
 }
@@ -146,20 +149,25 @@ impl Vectors {
     pub(crate) async fn of(
         inference: Inference<'_>,
         mut room: Reservation,
-        (name, version): (&str, Option<&str>),
+        name: &str,
         input: Bytes,
         options: EmbedOptions,
     ) -> Result<Self, InferenceError> {
+        let inference = inference.ignoring(&options.ignored);
         let parameters = options.parameters()?;
         let (name, tag) = split_tag(name);
-        let model = inference.task_model(name, version.or(tag), TaskRoute::Embed)?;
+        let model = inference.task_model(name, options.version.as_deref().or(tag), TaskRoute::Embed)?;
         room.grow(input.len().saturating_mul(input::GROWTH))?;
         let (input, room) =
             worker_pool::run(input.len(), move || (input::read(&String::from_utf8_lossy(&input)), room))
                 .await;
         let input::Input { name, items, bytes } = input?;
         let input = TaskInput::many(name, items, bytes.into(), parameters);
-        Ok(Self { done: inference.run_task(model, input, room).await?, items })
+        let done = inference.run_task(model, input, room).await?;
+        if let Some(normalize) = options.normalize {
+            check_normalized(&done, items, normalize).map_err(|fault| done.failed(fault))?;
+        }
+        Ok(Self { done, items })
     }
 
     /// All as numbers, and the tokens of all texts together.
@@ -199,6 +207,18 @@ fn rows(done: &TaskResponse, items: u32) -> Result<(ChunksExact<'_, u8>, u64), F
     Ok((vectors.bytes.chunks_exact(bytes_each), tokens))
 }
 
+/// The model decides whether its vectors have length 1, and only they show it for a route's targets too.
+fn check_normalized(done: &TaskResponse, items: u32, is_wanted: bool) -> Result<(), Fault> {
+    let first = rows(done, items)?.0.next().unwrap_or_default();
+    let length = floats(first).map(|value| f64::from(value).powi(2)).sum::<f64>().sqrt();
+    if is_wanted == ((length - 1.0).abs() < UNIT_TOLERANCE) {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "normalize is {is_wanted}, which this model is not: set it in [embed] of its model.toml"
+    )))
+}
+
 fn encoding(format: Option<&str>) -> Result<Encoding, Fault> {
     match format {
         None | Some("float") => Ok(Encoding::Float),
@@ -208,17 +228,54 @@ fn encoding(format: Option<&str>) -> Result<Encoding, Fault> {
 }
 
 /// What a request says beside its texts.
-#[derive(Default)]
 pub(crate) struct EmbedOptions {
-    pub dimensions: Option<u32>,
+    version: Option<String>,
+    dimensions: Option<u32>,
     /// Whether a text that is too long for the model is cut, or refused.
-    pub truncate: Option<bool>,
+    truncate: Option<bool>,
+    normalize: Option<bool>,
     /// The name of the model's prompt that goes before each text.
-    pub prompt: Option<String>,
+    prompt: Option<String>,
+    ignored: IgnoredFields,
 }
 
 impl EmbedOptions {
-    fn parameters(self) -> Result<Parameters, Fault> {
+    /// Reads them by the names of any server. `own` has the further fields of the request's format.
+    pub(crate) fn read(own: &[Field], json: &[u8]) -> Result<Self, Fault> {
+        #[derive(Deserialize)]
+        struct Given {
+            version: Option<String>,
+            dimensions: Option<u32>,
+            output_dimension: Option<u32>,
+            output_dimensionality: Option<u32>,
+            truncate: Option<Value>,
+            truncation: Option<Value>,
+            normalize: Option<bool>,
+            normalized: Option<bool>,
+            prompt_name: Option<String>,
+            input_type: Option<String>,
+        }
+
+        let ignored = check_fields(&[own, EMBED_FIELDS, RPC_FIELDS], json)?;
+        let given: Given = serde_json::from_slice(json)
+            .map_err(|error| invalid(format!("the body is not an embeddings request: {error}")))?;
+        let truncate = given.truncate.or(given.truncation).map(|truncate| match truncate {
+            Value::Bool(truncates) => Ok(truncates),
+            // Cohere's and NVIDIA's words.
+            word if word == "END" || word == "NONE" => Ok(word == "END"),
+            _ => Err(invalid("truncate must be true, false, END or NONE")),
+        });
+        Ok(Self {
+            version: given.version,
+            dimensions: given.dimensions.or(given.output_dimension).or(given.output_dimensionality),
+            truncate: truncate.transpose()?,
+            normalize: given.normalize.or(given.normalized),
+            prompt: prompt(given.prompt_name, given.input_type.as_deref())?,
+            ignored,
+        })
+    }
+
+    fn parameters(&self) -> Result<Parameters, Fault> {
         let mut parameters = Parameters::new();
         if let Some(dimensions) = self.dimensions {
             if !(1..=DIMENSIONS_MAX).contains(&dimensions) {
@@ -229,7 +286,7 @@ impl EmbedOptions {
         if let Some(truncate) = self.truncate {
             parameters.insert("truncate".to_owned(), Parameter::Bool(truncate));
         }
-        if let Some(prompt) = self.prompt {
+        if let Some(prompt) = self.prompt.clone() {
             parameters.insert("prompt".to_owned(), Parameter::Text(prompt));
         }
         Ok(parameters)

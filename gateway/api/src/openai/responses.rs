@@ -50,7 +50,7 @@ pub fn respond<'a>(ctx: &'a mut RequestContext<'_>) -> BoxFuture<'a, Result<Http
         ctx.may(Permission::Infer, name.as_deref().map(|name| split_tag(name).0))?;
         let request = ResponsesRequest::parse(&body)?;
         drop(body);
-        let inference = ctx.inference()?;
+        let inference = ctx.inference()?.ignoring(&request.options.ignored);
         let model = inference.language_model(name.as_deref(), None)?;
         let chat = GenerationRequest::new(&model, &request.options, &request.prompt())?;
         let (echo, is_stream) = request.into_echo();

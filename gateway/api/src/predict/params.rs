@@ -5,7 +5,7 @@ use bytes::Bytes;
 use lineside_gateway_core::{
     body::Reservation,
     errors::{Rejection, invalid},
-    inference::{Inference, InferenceError, TaskBody, TaskRoute},
+    inference::{Field, IgnoredFields, Inference, InferenceError, TaskBody, TaskRoute, check_fields},
     models::PredictKind,
     observe::PART_PARAMETER,
     worker_pool,
@@ -18,6 +18,15 @@ use super::{
     parameter,
     prediction::{Output, PredictCall},
 };
+use crate::fields::{PREDICT_FIELDS, RPC_FIELDS};
+
+/// The fields beside the options of `/predict`.
+const OWN_FIELDS: &[Field] = &[
+    Field::honoured("model"),
+    Field::honoured("image"),
+    Field::honoured("document"),
+    Field::honoured("content_type"),
+];
 
 #[derive(Deserialize)]
 struct Fields<'a> {
@@ -44,6 +53,8 @@ pub struct PredictRequest {
     is_image: bool,
     content_type: Option<String>,
     parameters: Parameters,
+    /// Its fields that have no effect.
+    pub ignored: IgnoredFields,
 }
 
 impl PredictRequest {
@@ -64,6 +75,7 @@ impl PredictRequest {
     pub fn parse(json: &Bytes) -> Result<Self, Fault> {
         let wrong = |error| invalid(format!("params: {error}"));
         let fields: Fields<'_> = serde_json::from_slice(json).map_err(wrong)?;
+        let ignored = check_fields(&[OWN_FIELDS, PREDICT_FIELDS, RPC_FIELDS], json)?;
         let mut parameters = Parameters::new();
         let given = [("top_k", fields.top_k), ("threshold", fields.threshold), ("heatmap", fields.heatmap)];
         for (name, value) in given {
@@ -81,7 +93,15 @@ impl PredictRequest {
             (None, Some(value)) => (json.slice_ref(value.as_bytes()), Some("application/json".to_owned())),
             _ => return Err(invalid("params: give either image (base64) or document (a text, CSV or JSON)")),
         };
-        Ok(Self { model: fields.model, version: fields.version, body, is_image, content_type, parameters })
+        Ok(Self {
+            model: fields.model,
+            version: fields.version,
+            body,
+            is_image,
+            content_type,
+            parameters,
+            ignored,
+        })
     }
 
     /// Runs it, and encodes the response of `/predict`.

@@ -5,31 +5,20 @@ use lineside_gateway_core::{
     bounded::{List, Named, Object},
     encoding,
     errors::invalid,
+    inference::{IgnoredFields, check_members},
     route::RerankApi,
 };
 use lineside_wire::Fault;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
+use crate::fields::{RERANK_FIELDS, RPC_FIELDS};
+
 /// Most documents of one request: as many as a node takes.
 pub const DOCUMENTS_MAX: usize = 2_048;
 
 /// Most fields of a request. All formats together define fewer than 30.
 const FIELDS_MAX: usize = 64;
-
-/// Options of other servers that would change the result: the name, a value that does not, and what to do instead.
-const UNSUPPORTED: [(&str, &str, &str); 10] = [
-    ("rank_fields", r#"["text"]"#, "join the fields into `text`"),
-    ("max_chunks_per_doc", "1", "long documents are truncated, so split them yourself"),
-    ("max_doc_length", "null", "use max_tokens_per_doc"),
-    ("max_tokens_per_query", "null", "shorten the query"),
-    ("truncate_prompt_tokens", "-1", "use max_tokens_per_doc"),
-    ("use_activation", "true", "use raw_scores"),
-    ("instruction", r#""""#, "put it into the query"),
-    ("prompt_name", "null", "put the prompt into the query"),
-    ("relevant_spans", "false", "leave it out"),
-    ("return_embeddings", "false", "use /v1/embeddings with an embedding model"),
-];
 
 /// A decoded request.
 pub struct RerankRequest {
@@ -42,7 +31,8 @@ pub struct RerankRequest {
     pub(super) count: u32,
     /// The documents if the response repeats them, else empty.
     pub(super) returned: Vec<String>,
-    pub(super) local_only: Option<bool>,
+    /// Its fields that have no effect.
+    pub ignored: IgnoredFields,
 }
 
 #[derive(Serialize)]
@@ -74,6 +64,8 @@ impl RerankRequest {
     /// Names the field that is missing, invalid or not supported.
     pub fn parse(json: &[u8], api: RerankApi) -> Result<Self, Fault> {
         let fields = Fields::parse(json)?;
+        let members = fields.0.0.iter().map(|(name, value)| (name.as_str(), value.get()));
+        let ignored = check_members(&[RERANK_FIELDS, RPC_FIELDS], members)?;
         let list = if api == RerankApi::Tei { ["texts", "documents"] } else { ["documents", "texts"] };
         let documents = documents(list[0], fields.required(&list)?)?;
         let document = NodeDocument {
@@ -95,7 +87,7 @@ impl RerankRequest {
             document,
             count: u32::try_from(documents.len()).unwrap_or(u32::MAX),
             returned: if returns { documents } else { Vec::new() },
-            local_only: fields.optional(&["local_only"])?,
+            ignored,
         })
     }
 }
@@ -114,14 +106,6 @@ impl<'a> Fields<'a> {
             )));
         }
         fields.0.retain(|_, value| value.get() != "null");
-        for (name, neutral, remedy) in UNSUPPORTED {
-            let differs = |value: &&RawValue| {
-                !value.get().bytes().filter(|byte| !byte.is_ascii_whitespace()).eq(neutral.bytes())
-            };
-            if fields.0.get(name).is_some_and(differs) {
-                return Err(invalid(format!("{name} is not supported: {remedy}")));
-            }
-        }
         Ok(Self(fields))
     }
 

@@ -28,6 +28,17 @@ impl Caller {
         Self { egress: Egress::of(headers), ..self }
     }
 
+    /// The same caller, whose requests stay in the cluster if `is_local_only`.
+    #[must_use]
+    pub fn local_only(self, is_local_only: bool) -> Self {
+        Self { egress: self.egress.forbid(is_local_only), ..self }
+    }
+
+    /// Whether the request itself forbids upstreams, and not only its key.
+    pub const fn asks_local_only(&self) -> bool {
+        self.egress.is_local_only
+    }
+
     /// Whether its requests may leave the cluster, by their headers and its key.
     pub fn egress(&self) -> Egress {
         self.egress.forbid(self.is_local_only())

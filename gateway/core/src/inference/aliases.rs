@@ -5,9 +5,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::{
-    Field, GenerationOptions, document::format_kind, fields::check, shared_fields::STRUCTURED_FIELDS,
+    Field, GenerationOptions, Stops, document::format_kind, fields::check, shared_fields::STRUCTURED_FIELDS,
 };
 use crate::{
+    bounded::List,
     errors::{excerpt, invalid},
     lenient::whole,
 };
@@ -19,6 +20,14 @@ pub(super) struct Aliases<'a> {
     n_predict: Option<i64>,
     #[serde(deserialize_with = "whole")]
     max_new_tokens: Option<i64>,
+    #[serde(deserialize_with = "whole")]
+    max_output_tokens: Option<i64>,
+    #[serde(deserialize_with = "whole")]
+    num_predict: Option<i64>,
+    /// Anthropic's and Cohere's.
+    stop_sequences: Option<Stops>,
+    /// KoboldAI's.
+    stop_sequence: Option<Stops>,
     #[serde(borrow)]
     json_schema: Option<&'a RawValue>,
     #[serde(borrow)]
@@ -96,6 +105,20 @@ impl Aliases<'_> {
         options.max_completion_tokens =
             self.n_predict.filter(|max| *max >= 0).or(options.max_completion_tokens);
         options.max_tokens = options.max_tokens.or(self.max_new_tokens);
+        // Clients send several names at once, and none of them may go unheeded.
+        if let Some(limit) =
+            self.max_output_tokens.into_iter().chain(self.num_predict.filter(|max| *max > 0)).min()
+        {
+            let other = options.max_completion_tokens.or(options.max_tokens).filter(|max| *max >= 0);
+            options.max_completion_tokens = Some(other.map_or(limit, |other| other.min(limit)));
+        }
+        for more in [&self.stop_sequences, &self.stop_sequence].into_iter().flatten() {
+            let mut stops = options.stop.take().map(Stops::into_vec).unwrap_or_default();
+            let new: Vec<_> =
+                more.clone().into_vec().into_iter().filter(|stop| !stops.contains(stop)).collect();
+            stops.extend(new);
+            options.stop = Some(Stops::Several(List(stops)));
+        }
         for (name, format) in self.formats()? {
             if options.response_format.as_deref().is_some_and(|format| format_kind(format) != "text") {
                 return Err(invalid(format!("{name} conflicts with another response format: send only one")));

@@ -10,7 +10,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use lineside_client::{TextCall, TextStream};
 use lineside_wire::{
     CallContext, Dropped, Fault, FaultCode, GenerateParams, GeneratedEnd, GeneratedItem, LoadReport,
@@ -22,6 +22,7 @@ use super::{
     Envelope, Inference, InferenceError,
     conversation::Conversation,
     document::Document,
+    images,
     options::{GenerationOptions, Prompt},
     outdated::outdated_nodes,
     permit,
@@ -57,7 +58,6 @@ pub struct GenerationRequest {
     has_schema: bool,
     /// Texts that a node writes at once.
     rows: u32,
-    is_local_only: bool,
     filter: ReasoningFilter,
 }
 
@@ -123,8 +123,8 @@ impl GenerationRequest {
         let params = GenerateParams { tool_calls: document.has_tools(), ..params };
         let conversation = prompt.messages().and_then(|messages| Conversation::of(&model.name, messages));
         let has_schema = document.has_schema();
-        let (rows, is_local_only) = (model.capabilities.rows, options.local_only == Some(true));
-        Ok(Self { params, prompt: document.json(), conversation, has_schema, rows, is_local_only, filter })
+        let rows = model.capabilities.rows;
+        Ok(Self { params, prompt: document.json(), conversation, has_schema, rows, filter })
     }
 
     /// Returns the JSON document that a node gets as the prompt.
@@ -140,15 +140,7 @@ impl GenerationRequest {
             document.messages.and_then(|messages| Conversation::of(&params.model, messages.get()));
         let has_schema = document.has_schema();
         let rows = find(models, Some(params.model.as_str()), None).map_or(0, |(_, text)| text.rows);
-        Self {
-            params,
-            prompt,
-            conversation,
-            has_schema,
-            rows,
-            is_local_only: false,
-            filter: ReasoningFilter::default(),
-        }
+        Self { params, prompt, conversation, has_schema, rows, filter: ReasoningFilter::default() }
     }
 
     /// The same once more, as another of several answers.
@@ -160,7 +152,6 @@ impl GenerationRequest {
             conversation: self.conversation.clone(),
             has_schema: self.has_schema,
             rows: self.rows,
-            is_local_only: self.is_local_only,
             filter: self.filter.clone(),
         }
     }
@@ -276,8 +267,8 @@ impl Generations {
         Box::pin(async move {
             let shared = &self.gateway.shared;
             let permit = permit(shared, &self.caller, self.has_permit)?;
-            let GenerationRequest { params, prompt, conversation, has_schema, rows, is_local_only, filter } =
-                request;
+            let GenerationRequest { params, prompt, conversation, has_schema, rows, filter } = request;
+            let has_images = images::has_images(&prompt)?;
             let (timeout, context) = (self.timeout, self.context.clone());
             let config = shared.config();
             let patience = timeout.unwrap_or(config.deadline).min(config.deadline_max);
@@ -300,16 +291,19 @@ impl Generations {
             };
             let route = shared.routing.route(model.as_str());
             let started = match &route {
+                None if has_images => Err(images::text_only(&model).into()),
                 None => start_on_cluster(&self.gateway, call)
                     .await
                     .map(|stream| (TokenStream::Node(Box::new(stream)), None, None)),
                 Some(route) => {
-                    let egress = self.egress.forbid(is_local_only);
-                    let text =
-                        RoutedText { gateway: &self.gateway, route, egress, is_job: self.is_job, rows };
-                    Box::pin(text.start(call))
-                        .await
-                        .map(|(stream, source, edge)| (stream, Some(source), edge))
+                    let Self { gateway, egress, is_job, .. } = self;
+                    let text = RoutedText { gateway, route, egress: *egress, is_job: *is_job, rows };
+                    let started = if has_images {
+                        text.start_with_images(call).boxed()
+                    } else {
+                        text.start(call).boxed()
+                    };
+                    started.await.map(|(stream, source, edge)| (stream, Some(source), edge))
                 }
             };
             let (mut stream, source, edge) =
@@ -349,8 +343,10 @@ pub(crate) async fn start_on_cluster(
         option.map(|option| outdated_nodes(&cluster.members().members, &call.params.model, option));
     let outdated = outdated.transpose()?.unwrap_or_default();
     let span = shared.trace_call(call.params.model.as_str(), &mut call.context);
+    let (model, begun) = (call.params.model.clone(), Instant::now());
     match cluster.generate(call, outdated).await {
         Ok(stream) => {
+            shared.timeouts.responded(&model);
             if let Some(span) = span {
                 shared.traced_text(span, stream.node, stream.attempts);
             }
@@ -358,6 +354,10 @@ pub(crate) async fn start_on_cluster(
         }
         Err(error) => {
             let failed = InferenceError::of_call(gateway, &error);
+            // A generation that has not started may only have waited behind long ones.
+            if failed.fault.code == FaultCode::DeadlineExceededRunning {
+                shared.timeouts.timed_out(&model, begun, Instant::now());
+            }
             if let Some(span) = span {
                 shared.traced_failure(span, &error, &failed.fault);
             }

@@ -4,7 +4,9 @@ use lineside_wire::{Fault, GenerateParams, ModelName, ModelVersion, Sampling};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::{Field, SHARED_FIELDS, aliases::Aliases, check_fields};
+use super::{
+    Field, IgnoredFields, SHARED_FIELDS, aliases::Aliases, check_fields, shared_fields::READ_ELSEWHERE,
+};
 use crate::{bounded::List, errors::invalid, lenient::whole};
 
 /// Most texts that end an answer, as nodes have it; one more is read, so that a node can say so.
@@ -72,16 +74,26 @@ pub struct GenerationOptions {
     /// Whether the oldest messages are dropped from a conversation that exceeds the context.
     #[serde(skip)]
     pub may_drop_messages: bool,
-    /// Forbids upstreams, as the header `X-Lineside-Local-Only` does.
-    pub local_only: Option<bool>,
+    /// The request's fields that have no effect.
+    #[serde(skip)]
+    pub ignored: IgnoredFields,
 }
 
 /// Texts that end an answer.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(untagged)]
 pub enum Stops {
     One(String),
     Several(List<String, STOPS_MAX>),
+}
+
+impl Stops {
+    pub(super) fn into_vec(self) -> Vec<String> {
+        match self {
+            Self::One(stop) => vec![stop],
+            Self::Several(stops) => stops.0,
+        }
+    }
 }
 
 impl GenerationOptions {
@@ -99,10 +111,10 @@ impl GenerationOptions {
     /// # Errors
     /// A field is rejected or invalid.
     pub fn read(tables: &[&[Field]], json: &[u8], separates_reasoning: bool) -> Result<Self, Fault> {
-        let tables: Vec<_> = tables.iter().copied().chain([SHARED_FIELDS]).collect();
-        check_fields(&tables, json)?;
+        let tables: Vec<_> = tables.iter().copied().chain([SHARED_FIELDS, READ_ELSEWHERE]).collect();
+        let ignored = check_fields(&tables, json)?;
         let wrong = |error| invalid(format!("an option is invalid: {error}"));
-        let mut options = Self::parse(json).map_err(wrong)?;
+        let mut options = Self { ignored, ..Self::parse(json).map_err(wrong)? };
         let aliases: Aliases<'_> = serde_json::from_slice(json).map_err(wrong)?;
         aliases.apply(&mut options)?;
         options.separates_reasoning =

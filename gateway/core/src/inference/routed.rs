@@ -1,12 +1,22 @@
 //! Tensors and tasks for a model that has a route: the edge first, then its targets.
 
-use std::sync::Arc;
+use std::{
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::Poll,
+};
 
-use lineside_client::{InferCall, InferReply};
+use lineside_client::{Alarm, InferCall, InferReply};
+use lineside_gateway_upstream::config::Reason;
 use lineside_wire::{Fault, FaultCode, InferParams, Parameter, Task, image_check::ImageLimits};
 use tokio::time::Instant;
 
-use super::{Inference, InferenceError, Inferred, infer_on_cluster, observed::may_predict};
+use super::{
+    Inference, InferenceError, Inferred, infer_on_cluster, note_timeouts,
+    observed::may_predict,
+    overdue::{Ending, GuardedCall, stuck_fault},
+};
 use crate::{
     body::Reservation,
     explain::Flight,
@@ -29,6 +39,7 @@ impl Inference<'_> {
         &self,
         route: &Route,
         call: &mut InferCall,
+        begun: Instant,
     ) -> Result<Sourced<Arc<Source>>, InferenceError> {
         let gateway = &**self.gateway;
 
@@ -51,7 +62,11 @@ impl Inference<'_> {
             may_predict(&call.params).then(|| route.image_limits(&gateway.cluster.models())).flatten();
         let place = route.begin_call();
         // A node estimates the wait from past runs, and knows nothing at first. If it errs, time must be left for a target.
-        if place.ahead >= QUEUE_AHEAD_MIN && is_routable && !is_job && route.can_overflow(egress) {
+        if place.ahead >= QUEUE_AHEAD_MIN
+            && is_routable
+            && !is_job
+            && route.can_fall_back(Reason::Full, egress)
+        {
             let half = call.deadline.saturating_duration_since(Instant::now()) / 2;
             let micros = Parameter::Integer(i64::try_from(half.as_micros()).unwrap_or(i64::MAX));
             call.params.parameters.insert(InferParams::QUEUE_TIMEOUT.to_owned(), micros);
@@ -60,24 +75,51 @@ impl Inference<'_> {
             let params = route.prepared(&call.params, &gateway.cluster.models());
             Box::new(InferCall { params, ..call.clone() })
         });
-        let outcome = infer_on_cluster(gateway, prepared.as_deref().unwrap_or(call)).await;
+        let ending = {
+            let edge_call = prepared.as_deref().unwrap_or(call);
+            let mut edge = pin!(infer_on_cluster(gateway, edge_call));
+            let is_guarded = is_routable && route.targets.iter().any(|target| target.is_for(Reason::Failed));
+            // Nearly every call ends within half of its time, and never pays for the guard.
+            let (mut alarm, half) =
+                (Alarm::default(), begun + call.deadline.saturating_duration_since(begun) / 2);
+            let is_suspect = is_guarded && gateway.shared.timeouts.of(&route.model).is_some();
+            let early = poll_fn(|cx| match (!is_suspect).then(|| edge.as_mut().poll(cx)) {
+                None => Poll::Ready(None),
+                Some(Poll::Pending) if is_guarded => alarm.poll(half, cx).map(|()| None),
+                Some(poll) => poll.map(Some),
+            });
+            match early.await {
+                Some(outcome) => Ending::Edge(outcome),
+                None => Box::pin(self.guard(route, edge, call, (egress, limits), begun)).await,
+            }
+        };
         drop(place);
+        match &ending {
+            Ending::Edge(Ok(Inferred { reply, .. })) => record_response(gateway, route, call, reply),
+            Ending::Edge(Err(error)) | Ending::Neither(error) => {
+                note_timeouts(&gateway.shared, &route.model, begun, Some(error));
+            }
+            Ending::Target(_) => {}
+        }
+        // A later target could pass what the first one has failed, with its crops unchecked.
+        escalates &=
+            matches!(ending, Ending::Edge(Ok(_))) || !limits.is_some_and(|limits| limits.checks_crops);
         call.params.parameters.remove(InferParams::QUEUE_TIMEOUT);
         let (attempt, request) = self.for_targets(route, call, egress);
-        let answer = match outcome {
-            Ok(Inferred { reply, room, .. }) if !escalates => {
+        let answer = match ending {
+            Ending::Edge(Ok(Inferred { reply, room, .. })) if !escalates => {
                 return Ok((reply, room, Arc::clone(&route.edge)));
             }
-            Ok(Inferred { reply, room, .. }) => (reply, room, Source::clone(&route.edge)),
-            Err(mut error) if is_sequence && error.fault.code == FaultCode::ModelNotFound => {
+            Ending::Edge(Ok(Inferred { reply, room, .. })) => (reply, room, Source::clone(&route.edge)),
+            Ending::Target(answer) => answer,
+            Ending::Neither(error) => return Err(error),
+            Ending::Edge(Err(mut error)) if is_sequence && error.fault.code == FaultCode::ModelNotFound => {
                 // The model lists have it, so "not found" alone would puzzle.
                 error.fault.message.push_str("; its route was not used: sequences are never routed");
                 return Err(error);
             }
-            Err(error) if !is_routable || error.is_out_of_memory => return Err(error),
-            Err(error) => {
-                // A later target could pass what the first one has failed, with its crops unchecked.
-                escalates &= !limits.is_some_and(|limits| limits.checks_crops);
+            Ending::Edge(Err(error)) if !is_routable || error.is_out_of_memory => return Err(error),
+            Ending::Edge(Err(error)) => {
                 let fallback = Box::pin(fall_back(attempt, request, limits, error.fault.clone()));
                 fallback.await.map_err(|fault| InferenceError { fault, ..error })?
             }
@@ -87,6 +129,27 @@ impl Inference<'_> {
         } else {
             answer
         }))
+    }
+
+    /// Finishes a call that is slow, or whose model's last calls have timed out.
+    async fn guard(
+        &self,
+        route: &Route,
+        edge: Pin<&mut impl Future<Output = Result<Inferred, InferenceError>>>,
+        call: &InferCall,
+        (egress, limits): (Egress, Option<ImageLimits>),
+        begun: Instant,
+    ) -> Ending<Inferred, Sourced<Source>> {
+        let mut call = call.clone();
+        call.params.parameters.remove(InferParams::QUEUE_TIMEOUT);
+        let probe = |deadline| {
+            let (gateway, call) = (Arc::clone(self.gateway), InferCall { deadline, ..call.clone() });
+            Box::pin(probe(gateway, call)) as _
+        };
+        let (attempt, request) = self.for_targets(route, &call, egress);
+        let (deadline, bytes) = (call.deadline, Some(call.payload.length()));
+        let guarded = GuardedCall { gateway: self.gateway, route, egress, begun, deadline, bytes };
+        guarded.run(edge, fall_back(attempt, request, limits, stuck_fault()), probe).await
     }
 
     /// Notes in a response who gave it.
@@ -115,6 +178,29 @@ impl Inference<'_> {
 /// Whether the request names a version of a model that the cluster has: no other model may answer for that version.
 pub(super) fn is_pinned(gateway: &Gateway, route: &Route, names_version: bool) -> bool {
     names_version && gateway.cluster.models().iter().any(|model| model.name == route.model)
+}
+
+fn record_response(
+    gateway: &Gateway,
+    route: &Route,
+    call: &InferCall,
+    InferReply { result, report, .. }: &InferReply,
+) {
+    gateway.shared.timeouts.responded(&route.model);
+    route.run_times.record(
+        result.version,
+        call.payload.length(),
+        report.queue_us.saturating_add(report.run_us),
+    );
+}
+
+/// Runs a copy of a request on the edge, and returns whether that has responded.
+async fn probe(gateway: Arc<Gateway>, call: InferCall) -> bool {
+    let Ok(Inferred { reply, .. }) = infer_on_cluster(&gateway, &call).await else { return false };
+    if let Some(route) = gateway.shared.routing.route(call.params.model.as_str()) {
+        record_response(&gateway, &route, &call, &reply);
+    }
+    true
 }
 
 async fn fall_back(

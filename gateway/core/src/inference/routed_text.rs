@@ -1,14 +1,19 @@
 //! Generations by a model that has a route: the edge and then its targets, each until its first token. After that the
 //! source never changes.
 
-use std::sync::Arc;
+use std::{pin::pin, sync::Arc};
 
 use lineside_client::TextCall;
 use lineside_gateway_upstream::config::Reason;
 use lineside_wire::{Executed, Fault, FaultCode};
 use tokio::time::{Instant, timeout_at};
 
-use super::{InferenceError, routed::is_pinned, start_on_cluster};
+use super::{
+    InferenceError, images,
+    overdue::{Ending, GuardedCall, stuck_fault},
+    routed::is_pinned,
+    start_on_cluster,
+};
 use crate::{
     gateway::Gateway,
     models::nodes_of,
@@ -21,7 +26,7 @@ type Started = (TokenStream, Arc<Source>, Option<EdgeCall>);
 /// What decides where one generation runs.
 #[derive(Clone, Copy)]
 pub(super) struct RoutedText<'a> {
-    pub(super) gateway: &'a Gateway,
+    pub(super) gateway: &'a Arc<Gateway>,
     pub(super) route: &'a Route,
     pub(super) egress: Egress,
     pub(super) is_job: bool,
@@ -30,9 +35,21 @@ pub(super) struct RoutedText<'a> {
 }
 
 impl RoutedText<'_> {
+    /// Starts a generation whose conversation has images, which no node reads.
+    pub(super) async fn start_with_images(self, call: TextCall) -> Result<Started, InferenceError> {
+        self.route.count_request();
+        let text_only = images::text_only(&self.route.model);
+        if is_pinned(self.gateway, self.route, call.params.version.is_some()) {
+            return Err(text_only.into());
+        }
+        let fallback = Fallback::beyond_nodes(self.route, self.egress, text_only);
+        Ok(self.walk(&call, Instant::now() + call.patience, fallback).await?)
+    }
+
     pub(super) async fn start(self, call: TextCall) -> Result<Started, InferenceError> {
         self.route.count_request();
-        let deadline = Instant::now() + call.patience;
+        let begun = Instant::now();
+        let deadline = begun + call.patience;
         let is_routable = !is_pinned(self.gateway, self.route, call.params.version.is_some());
         let mut place = self.route.begin_call();
         // A node cannot know how long a text will wait, so it queues it until no time is left for a target.
@@ -49,8 +66,20 @@ impl RoutedText<'_> {
             }
             place = self.route.begin_call();
         }
-        let edge = start_on_cluster(self.gateway, call.clone());
-        let started = if overflows && !call.waits_for_reading {
+        let mut edge = pin!(start_on_cluster(self.gateway, call.clone()));
+        let is_suspect = self.gateway.shared.timeouts.of(&self.route.model).is_some();
+        let started = if is_suspect && is_routable && !overflows {
+            let Self { gateway, route, egress, .. } = self;
+            let guarded = GuardedCall { gateway, route, egress, begun, deadline, bytes: None };
+            let probe = |until| Box::pin(probe(Arc::clone(gateway), call.clone(), until)) as _;
+            match Box::pin(guarded.run(edge.as_mut(), self.fall_back(&call, deadline, stuck_fault()), probe))
+                .await
+            {
+                Ending::Edge(started) => started,
+                Ending::Target(started) => return Ok(started),
+                Ending::Neither(error) => return Err(error),
+            }
+        } else if overflows && !call.waits_for_reading {
             // The call's patience also counts between tokens, so it cannot be cut to the time that is left.
             let late = |_| Fault::new(FaultCode::DeadlineExceededRunning, "no token came within the timeout");
             timeout_at(deadline, edge).await.map_err(late)?
@@ -84,9 +113,17 @@ impl RoutedText<'_> {
     }
 
     async fn fall_back(self, call: &TextCall, deadline: Instant, edge: Fault) -> Result<Started, Fault> {
+        self.walk(call, deadline, Fallback::new(self.route, self.egress, edge)).await
+    }
+
+    async fn walk(
+        self,
+        call: &TextCall,
+        deadline: Instant,
+        mut fallback: Fallback<'_>,
+    ) -> Result<Started, Fault> {
         let Self { gateway, route, egress, is_job, .. } = self;
         let attempt = Attempt { gateway, route, deadline, context: &call.context, hops: egress.hops, is_job };
-        let mut fallback = Fallback::new(route, egress, edge);
         while let Some((target, reason)) = fallback.next_target() {
             match attempt.generate(target, call).await {
                 Ok(stream) => {
@@ -101,4 +138,10 @@ impl RoutedText<'_> {
         }
         Err(fallback.into_fault())
     }
+}
+
+/// Starts a copy of a generation on the edge, and returns whether its first token has come in time.
+async fn probe(gateway: Arc<Gateway>, call: TextCall, until: Instant) -> bool {
+    let patience = until.saturating_duration_since(Instant::now());
+    start_on_cluster(&gateway, TextCall { patience, ..call }).await.is_ok()
 }

@@ -13,6 +13,8 @@ const LOGPROBS: &str = "use logprobs with /v1/chat/completions or /v1/completion
 const TOKENS: &str = "get tokens from /tokenize";
 const CHOICES: &str = "request n choices, and pick one";
 const NEEDS_MESSAGES: &str = "tools need messages in place of a prompt";
+const IN_MESSAGE: &str = "send an image as a part of type image_url in a message";
+const NO_IMAGE: &[&str] = &["[]", r#""""#];
 
 const TUNES: &str = "they only tune an option that is rejected";
 const SCHEDULES: &str = "they only affect caching, scheduling or statistics";
@@ -24,12 +26,16 @@ pub const SHARED_FIELDS: &[Field] = &[
     Field::honoured("max_completion_tokens"),
     Field::honoured("max_new_tokens"),
     Field::honoured("n_predict"),
+    Field::honoured("max_output_tokens"),
+    Field::honoured("num_predict"),
     Field::honoured("temperature"),
     Field::honoured("top_k"),
     Field::honoured("top_p"),
     Field::honoured("min_p"),
     Field::honoured("seed"),
     Field::honoured("stop"),
+    Field::honoured("stop_sequences"),
+    Field::honoured("stop_sequence"),
     Field::honoured("presence_penalty"),
     Field::honoured("frequency_penalty"),
     Field::honoured("repetition_penalty"),
@@ -42,6 +48,12 @@ pub const SHARED_FIELDS: &[Field] = &[
     Field::honoured("guided_json"),
     Field::honoured("guided_choice"),
     Field::honoured("local_only"),
+    // Images outside a message
+    Field::rejected("image", NO_IMAGE, IN_MESSAGE),
+    Field::rejected("images", NO_IMAGE, IN_MESSAGE),
+    Field::rejected("image_url", NO_IMAGE, IN_MESSAGE),
+    Field::rejected("image_data", NO_IMAGE, IN_MESSAGE),
+    Field::rejected("multi_modal_data", &["{}"], IN_MESSAGE),
     // OpenAI
     Field::rejected("best_of", &["0", "1"], CHOICES),
     Field::rejected("echo", &["false"], OMIT),
@@ -147,6 +159,16 @@ pub const PROMPT_FIELDS: &[Field] = &[
     Field::ignored("chat_template_kwargs", NO_TEMPLATE),
     Field::ignored("reasoning_effort", NO_TEMPLATE),
     Field::ignored("reasoning_format", NO_TEMPLATE),
+];
+
+/// What a generation reads or rejects in code, whatever its protocol.
+pub(super) const READ_ELSEWHERE: &[Field] = &[
+    Field::honoured("n"),
+    Field::honoured("logprobs"),
+    Field::honoured("top_logprobs"),
+    Field::honoured("thinking_budget_tokens"),
+    Field::honoured("thinking_token_budget"),
+    Field::honoured("reasoning_budget_tokens"),
 ];
 
 /// The members of vLLM's `structured_outputs` beside `json`, `json_object` and `choice`.

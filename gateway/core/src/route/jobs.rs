@@ -62,7 +62,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     .refuses(&[404, 409, 422, 501, 503]),
     get(JobAction::List, "jobs", "listPredictions", &["/v1/predictions"])
         .says("List jobs", "The jobs of the caller's API key, newest first.")
-        .with(&["Limit", "Cursor", "JobStatus"])
+        .with(&["Limit", "Cursor", "JobStatus", "OfIdempotencyKey"])
         .gives(&[(JSON, "Jobs")])
         .refuses(&[501, 503]),
     get(JobAction::AllEvents, "jobs_events", "getPredictionsEvents", &["/v1/predictions/events"])

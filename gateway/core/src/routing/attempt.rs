@@ -11,11 +11,11 @@ use lineside_gateway_upstream::{
 };
 use lineside_wire::{
     CallContext, Executed, Fault, FaultCode, GenerateParams, GeneratedItem, InferParams, InferResult,
-    LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, PayloadBuilder, RunReport, TensorSpec,
+    LoadReport, ModelInfo, ModelName, ModelVersion, NodeId, PayloadBuilder, RunReport, Task, TensorSpec,
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::{Miss, Route, Target};
+use super::{Miss, Route, Target, escalation, truncated::truncated_format};
 use crate::{
     body::Reservation,
     errors::{excerpt, invalid, unknown_model},
@@ -27,10 +27,6 @@ use crate::{
 
 /// Time to find out whether the link is down after a job's call has failed.
 const PROBE_WITHIN: Duration = Duration::from_secs(5);
-
-/// What the first token may take longer for each byte of the prompt, unless the caller named a timeout: 50 tokens a
-/// second, which a large model on a CPU manages.
-const PREFILL_PER_BYTE: Duration = Duration::from_millis(5);
 
 /// What the attempts of one request have in common.
 #[derive(Clone, Copy)]
@@ -130,6 +126,13 @@ impl Attempt<'_> {
         payload: &PayloadBuilder,
     ) -> Result<(InferReply, Reservation), Miss> {
         let Gateway { cluster, shared, .. } = self.gateway;
+        // Before it is charged to a budget: no node has looked at the file.
+        if params.task == Some(Task::Predict)
+            && matches!(&params.inputs[..], [only] if only.name == Task::IMAGE)
+            && let Some(format) = truncated_format(&escalation::input(payload))
+        {
+            return Err(invalid(format!("the {format} file ends early: a part of it was not sent")).into());
+        }
         let room = Mutex::new(shared.bodies.reserve(0)?);
         let reserve =
             |bytes| room.lock().unwrap_or_else(PoisonError::into_inner).grow(bytes).map_err(has_run);
@@ -164,12 +167,8 @@ impl Attempt<'_> {
     /// Starts a generation on `target`, and waits for its first token.
     pub(crate) async fn generate(self, target: &Target, call: &TextCall) -> Result<TokenStream, Miss> {
         let Gateway { cluster, shared, .. } = self.gateway;
-        let mut deadline = self.deadline;
-        if call.waits_for_reading {
-            let prefill =
-                PREFILL_PER_BYTE.saturating_mul(u32::try_from(call.prompt.len()).unwrap_or(u32::MAX));
-            deadline += prefill.min(shared.config().deadline_max.saturating_sub(call.patience));
-        }
+        let deadline = self.deadline
+            + call.prefill_time().min(shared.config().deadline_max.saturating_sub(call.patience));
         let Some(upstream) = &target.upstream else {
             return Ok(Self { deadline, ..self }.generate_locally(target, call).await?);
         };

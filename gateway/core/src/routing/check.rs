@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use lineside_client::TextCall;
-use lineside_gateway_upstream::config::TargetConfig;
+use lineside_gateway_upstream::config::{Protocol, TargetConfig};
 use lineside_wire::{
     CallContext, Datatype, Fault, FaultCode, GenerateParams, InferParams, ModelInfo, ModelName, Parameters,
     PayloadBuilder, Task, TensorHeader, TensorSpec, bytes_tensor,
@@ -92,8 +92,14 @@ async fn check_one(attempt: Attempt<'_>, target: &Target) -> Result<String, Faul
             generated => generated,
         };
     }
+    if let Some(mismatch) = own.and_then(|own| target.mismatch(own, &models, own.tasks.first().copied())) {
+        return Err(invalid(format!("{} cannot stand in for this model: {mismatch}", target.name)));
+    }
+    let is_lineside =
+        target.upstream.as_ref().is_none_or(|upstream| upstream.config().protocol == Protocol::Lineside);
     match infer(attempt, target, model, &described).await {
-        Err(fault) if fault.code == FaultCode::InvalidParams => {
+        // Another server rejects a request that it cannot read in the same way, and then it rejects all.
+        Err(fault) if fault.code == FaultCode::InvalidParams && is_lineside => {
             Ok(format!("the model is there, but no valid input could be made up: {}", fault.message))
         }
         inferred => inferred,

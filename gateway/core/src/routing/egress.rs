@@ -1,15 +1,14 @@
 //! Whether a request may leave the cluster. A caller can forbid it, and never allow it.
 
+pub mod mark;
+
 use http::{HeaderMap, HeaderName, HeaderValue};
 use lineside_gateway_upstream::HOPS;
 use lineside_wire::{Fault, Parameter, Parameters};
 
-use crate::{errors::invalid, headers::OptionalHeaders as _};
+use crate::errors::invalid;
 
 const LOCAL_ONLY: HeaderName = HeaderName::from_static("x-lineside-local-only");
-
-/// The same as the header, for protocols without headers.
-const LOCAL_ONLY_PARAMETER: &str = "local_only";
 
 /// Gateways that forward one request at most: a line, its site and a server room. It ends loops.
 const HOPS_MAX: u8 = 3;
@@ -25,14 +24,15 @@ pub struct Egress {
 impl Egress {
     /// Reads the headers. A value that cannot be read forbids leaving.
     pub fn of(headers: &HeaderMap) -> Self {
-        if !headers.has(&LOCAL_ONLY) && !headers.has(&HOPS) {
+        if !headers.keys().any(|name| name == HOPS || is_mark(name)) {
             return Self::default();
         }
-        let allows = |value: &HeaderValue| matches!(value.as_bytes(), b"0" | b"false");
         let hops =
             |value: &HeaderValue| value.to_str().ok().and_then(|hops| hops.parse().ok()).unwrap_or(HOPS_MAX);
         Self {
-            is_local_only: !headers.get_all(LOCAL_ONLY).iter().all(allows),
+            is_local_only: headers
+                .iter()
+                .any(|(name, value)| is_mark(name) && mark::forbids(value.as_bytes())),
             hops: headers.get_all(HOPS).iter().map(hops).max().unwrap_or_default(),
         }
     }
@@ -61,11 +61,14 @@ impl Egress {
 
     /// Takes `local_only` out of a request's parameters.
     pub(crate) fn take(self, parameters: &mut Parameters) -> Result<Self, Fault> {
-        match parameters.remove(LOCAL_ONLY_PARAMETER) {
-            None => Ok(self),
-            Some(Parameter::Bool(is_local_only)) => Ok(self.forbid(is_local_only)),
-            Some(_) => Err(invalid("the parameter local_only must be true or false")),
+        let mut egress = self;
+        while let Some(name) = parameters.keys().find(|name| mark::is_name(name.as_bytes())).cloned() {
+            let Some(Parameter::Bool(is_local_only)) = parameters.remove(&name) else {
+                return Err(invalid("the parameter local_only must be true or false"));
+            };
+            egress = egress.forbid(is_local_only);
         }
+        Ok(egress)
     }
 
     /// Returns why the request must stay in the cluster.
@@ -80,6 +83,13 @@ impl Egress {
             None
         }
     }
+}
+
+/// Whether this is [`LOCAL_ONLY`], also without its prefixes, as callers write gRPC's metadata.
+fn is_mark(name: &HeaderName) -> bool {
+    let name = name.as_str();
+    name.ends_with("only")
+        && mark::is_name(name.trim_start_matches("x-").trim_start_matches("lineside-").as_bytes())
 }
 
 #[cfg(test)]
@@ -107,7 +117,7 @@ mod tests {
     #[test]
     fn a_parameter_cannot_allow_what_a_header_forbids() {
         let forbidden = Egress { is_local_only: true, hops: 2 };
-        let mut parameters = Parameters::from([(LOCAL_ONLY_PARAMETER.to_owned(), Parameter::Bool(false))]);
+        let mut parameters = Parameters::from([("local_only".to_owned(), Parameter::Bool(false))]);
         assert_eq!(forbidden.take(&mut parameters), Ok(forbidden));
         assert_eq!(Egress::of(&forbidden.headers().collect()), forbidden);
     }

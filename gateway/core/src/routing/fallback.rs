@@ -85,17 +85,34 @@ pub(crate) struct Fallback<'a> {
     last_reasons: &'static [Reason],
     /// Why an upstream was passed over.
     prohibition: Option<&'static str>,
+    /// Whether the cluster's own models can take the request.
+    is_for_nodes: bool,
 }
 
 impl<'a> Fallback<'a> {
     pub(crate) fn new(route: &'a Route, egress: Egress, edge: Fault) -> Self {
         let targets = route.targets.iter();
-        Self { targets, egress, edge: edge.into(), miss: None, last_reasons: &[], prohibition: None }
+        Self {
+            targets,
+            egress,
+            edge: edge.into(),
+            miss: None,
+            last_reasons: &[],
+            prohibition: None,
+            is_for_nodes: true,
+        }
+    }
+
+    /// The walk for a request that no node can take, which `rejection` says: the model that it needs is missing here.
+    pub(crate) fn beyond_nodes(route: &'a Route, egress: Egress, rejection: Fault) -> Self {
+        let edge =
+            Miss { fault: rejection.clone(), reasons: &[Reason::Missing, Reason::Failed], is_skip: false };
+        Self { edge, is_for_nodes: false, ..Self::new(route, egress, rejection) }
     }
 
     /// Returns the next target to try, and why.
     pub(crate) fn next_target(&mut self) -> Option<(&'a Target, Reason)> {
-        for target in self.targets.by_ref() {
+        for target in self.targets.by_ref().filter(|target| self.is_for_nodes || target.upstream.is_some()) {
             let mut reasons = self.edge.reasons.iter().chain(self.last_reasons);
             let Some(reason) = reasons.find(|reason| target.is_for(**reason)) else { continue };
             match self.egress.prohibition().filter(|_| target.upstream.is_some()) {
@@ -138,7 +155,7 @@ impl<'a> Fallback<'a> {
             };
         };
         // The edge's fault was expected here, and the caller needs to know what became of the target.
-        if edge.code == FaultCode::ModelNotFound {
+        if edge.code == FaultCode::ModelNotFound || !self.is_for_nodes {
             return target;
         }
         // `executed: no` and 503 promise that nothing ran.

@@ -17,7 +17,7 @@ use lineside_gateway_upstream::{
 };
 use lineside_wire::{ModelInfo, ModelName, ModelState, Task, image_check::ImageLimits};
 
-use super::{Egress, Source, backoff::JobBackoff, catalog::Description};
+use super::{Egress, Source, backoff::JobBackoff, catalog::Description, run_times::RunTimes};
 use crate::models;
 
 #[derive(Default)]
@@ -37,6 +37,7 @@ pub(crate) struct Route {
     edge_calls: Arc<AtomicU64>,
     /// The limits that the model had when a node last served it.
     image_limits: Arc<ArcSwapOption<ImageLimits>>,
+    pub(crate) run_times: Arc<RunTimes>,
 }
 
 /// Counts as one of a route's calls on the edge until it is dropped.
@@ -145,6 +146,7 @@ impl Route {
             requests: before.map(|route| Arc::clone(&route.requests)).unwrap_or_default(),
             edge_calls: before.map(|route| Arc::clone(&route.edge_calls)).unwrap_or_default(),
             image_limits: before.map(|route| Arc::clone(&route.image_limits)).unwrap_or_default(),
+            run_times: before.map(|route| Arc::clone(&route.run_times)).unwrap_or_default(),
         }
     }
 
@@ -156,12 +158,12 @@ impl Route {
         EdgeCall { count: Arc::clone(&self.edge_calls), ahead: self.edge_calls.fetch_add(1, Relaxed) }
     }
 
-    /// Whether a target would take this request now if the edge were full.
-    pub(crate) fn can_overflow(&self, egress: Egress) -> bool {
+    /// Whether a target would take this request now for this reason.
+    pub(crate) fn can_fall_back(&self, reason: Reason, egress: Egress) -> bool {
         let is_open = |upstream: &Arc<Upstream>| egress.prohibition().is_none() && upstream.capacity() > 0;
         self.targets
             .iter()
-            .any(|target| target.is_for(Reason::Full) && target.upstream.as_ref().is_none_or(is_open))
+            .any(|target| target.is_for(reason) && target.upstream.as_ref().is_none_or(is_open))
     }
 
     pub(crate) fn target(&self, name: &str) -> Option<&Arc<Target>> {
@@ -174,7 +176,7 @@ impl Route {
     }
 
     /// The route's own model, if a node serves it.
-    pub(super) fn own<'a>(&self, models: &'a [ModelInfo]) -> Option<&'a ModelInfo> {
+    pub(crate) fn own<'a>(&self, models: &'a [ModelInfo]) -> Option<&'a ModelInfo> {
         ready(models, self.model.as_str())
     }
 

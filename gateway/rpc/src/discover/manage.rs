@@ -11,7 +11,7 @@ pub(super) fn schemas() -> Value {
     let seconds = json!({"type": ["integer", "null"], "description": "In seconds since 1970."});
     json!({
         "Patterns": {"type": "array", "items": text, "description": "Names, or patterns with *."},
-        "Gateways": object(&["gateways"], &json!({"gateways": texts})),
+        "Gateways": object(&["gateways"], &json!({"gateways": texts, "body_bytes_max": {"type": "integer", "description": "The longest request body at this gateway."}})),
         "InstalledSamples": object(&["models"], &json!({"models": list("ModelName")})),
         "Rollback": object(&["version", "rolled_back"], &json!({
             "version": schema("ModelVersion"), "rolled_back": list("ModelVersion"),

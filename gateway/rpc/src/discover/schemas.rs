@@ -242,6 +242,7 @@ fn cluster() -> Value {
                 "rests": {"$ref": schema("Text")["$ref"], "deprecated": true, "description": "The same as `ejected`."},
                 "ejections": {"type": "object", "additionalProperties": schema("Count")},
                 "clock_ahead_ms": {"type": "integer"}, "double": schema("Address"),
+                "tried": {"type": "array", "items": schema("Address")},
             }),
         ),
         "MembersResult": object(&["cluster", "answered_by", "members"], &json!({

@@ -3,10 +3,11 @@
 use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
+use lineside_gateway_api::fields::RPC_FIELDS;
 use lineside_gateway_core::{
     inference::{
-        FinishedGeneration, Generation, GenerationOptions, GenerationRequest, MESSAGES_FIELDS, PROMPT_FIELDS,
-        Prompt,
+        Field, FinishedGeneration, Generation, GenerationOptions, GenerationRequest, MESSAGES_FIELDS,
+        PROMPT_FIELDS, Prompt,
     },
     lenient::repair_surrogates,
     request_log::LoggedRequest,
@@ -22,6 +23,10 @@ use crate::{
     socket::{Out, Outbox},
 };
 
+/// The params beside the options of every generation.
+const OWN_FIELDS: &[Field] =
+    &[Field::honoured("model"), Field::honoured("version"), Field::honoured("prompt")];
+
 impl RpcContext<'_> {
     pub(super) async fn generate(&self, call: &Call<'_>, logged: &mut LoggedRequest) -> Outcome {
         let repaired = call.params.and_then(repaired);
@@ -33,7 +38,8 @@ impl RpcContext<'_> {
             let text = "params: a streamed result needs the WebSocket at /rpc/ws: leave stream out";
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
-        let inference = self.inference(logged, &extra);
+        self.ignore(&options.ignored);
+        let inference = self.inference(call, logged, &extra);
         let model = inference.language_model(model.as_deref(), version.as_deref())?;
         logged.is_for(model.name.as_str());
         let request = GenerationRequest::new(&model, &options, &prompt)?;
@@ -72,7 +78,7 @@ pub fn text(params: Option<&RawValue>) -> Result<(Extra, GenerationOptions, Text
     let text: TextParams<'_> = serde_json::from_str(params).map_err(wrong)?;
     let fields = if text.messages.is_some() { MESSAGES_FIELDS } else { PROMPT_FIELDS };
     // Released callers find the reasoning in `text`.
-    let options = GenerationOptions::read(&[fields], params.as_bytes(), false)?;
+    let options = GenerationOptions::read(&[OWN_FIELDS, RPC_FIELDS, fields], params.as_bytes(), false)?;
     Ok((Extra::read(params)?, options, text))
 }
 

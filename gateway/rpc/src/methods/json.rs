@@ -18,7 +18,7 @@ use lineside_gateway_core::{
     errors::Rejection,
     explain::Flight,
     headers,
-    inference::{Envelope, Inference, InferenceError, Inferred},
+    inference::{Envelope, IgnoredFields, Inference, InferenceError, Inferred},
     request_context::RequestContext,
     request_log::{LoggedRequest, RequestOutcome},
     response::HttpResponse,
@@ -75,9 +75,11 @@ pub fn answer<'a>(
             }
             None => HttpResponse::text(StatusCode::NO_CONTENT, "application/json", Bytes::new()),
         };
+        let ignored = std::mem::take(context.ignored.get_mut().unwrap_or_else(PoisonError::into_inner));
         if let Some(flight) = context.worked() {
             answer = answer.by(flight);
         }
+        ctx.state.ignored.extend(&ignored);
         Ok(answer)
     })
 }
@@ -105,6 +107,8 @@ pub(crate) struct RpcContext<'a> {
     left: Mutex<Option<usize>>,
     /// Who worked: one entry per inference.
     work: Mutex<Vec<Flight>>,
+    /// The params that have no effect.
+    ignored: Mutex<IgnoredFields>,
     /// The room of all answers.
     room: Mutex<Option<Reservation>>,
 }
@@ -133,6 +137,7 @@ impl<'a> RpcContext<'a> {
             items: None,
             left: Mutex::new(left),
             work: Mutex::default(),
+            ignored: Mutex::default(),
             room: Mutex::default(),
         }
     }
@@ -140,6 +145,11 @@ impl<'a> RpcContext<'a> {
     pub(super) fn record(&self, logged: &mut LoggedRequest, flight: Flight) {
         logged.flight = Some(flight.clone());
         self.work.lock().unwrap_or_else(PoisonError::into_inner).push(flight);
+    }
+
+    /// Notes params that have no effect. Only an HTTP response has a header to name them.
+    pub(super) fn ignore(&self, fields: &IgnoredFields) {
+        self.ignored.lock().unwrap_or_else(PoisonError::into_inner).extend(fields);
     }
 
     /// Logs the attempts of a failed inference, and returns its fault.
@@ -208,10 +218,11 @@ impl RpcContext<'_> {
             RpcCall::Query(query) => answer_query(self.shard, &query),
             RpcCall::Work(asked) => {
                 let deadline = asked.deadline(shared, self.arrived, self.timeout);
-                work(self.shard, self.caller, asked, deadline).await?
+                work(self.shard, &self.caller.clone().local_only(call.is_local_only), asked, deadline).await?
             }
             RpcCall::Jobs(request) => {
-                RpcResult::Jobs(request.call(&self.shard.job_service(self.caller)).await?)
+                let service = self.shard.job_service(&self.caller.clone().local_only(call.is_local_only));
+                RpcResult::Jobs(request.call(&service).await?)
             }
             RpcCall::Ready(given) => *given,
             RpcCall::Infer => {
@@ -261,7 +272,12 @@ impl RpcContext<'_> {
     }
 
     /// Returns the inference service for one call.
-    pub(super) fn inference(&self, logged: &mut LoggedRequest, extra: &Extra) -> Inference<'_> {
+    pub(super) fn inference(
+        &self,
+        call: &Call<'_>,
+        logged: &mut LoggedRequest,
+        extra: &Extra,
+    ) -> Inference<'_> {
         let traceparent = extra.traceparent().or_else(|| self.traceparent.clone());
         let traceparent =
             if self.is_logged { logged.trace(&self.shard.shared, traceparent) } else { traceparent };
@@ -269,7 +285,7 @@ impl RpcContext<'_> {
             context: CallContext { traceparent, affinity: self.affinity.clone(), ..CallContext::default() },
             // Every call has one, whatever its method.
             has_permit: true,
-            is_local_only: extra.local_only,
+            is_local_only: call.is_local_only,
             ..Envelope::new(self.arrived, shorter(self.timeout, extra.timeout()))
         };
         Inference::new(&self.shard.gateway, self.caller, envelope)
@@ -291,13 +307,14 @@ impl RpcContext<'_> {
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
         logged.is_for(request.params.model.as_str());
+        self.ignore(&request.ignored);
         let made = bodies.reserve(request.made)?;
         if request.wants.any_binary() {
             let text = "JSON-RPC carries no binary tensor data: ask for base64 (encoding), or use POST /v2/models/{model}/infer";
             return Err(Fault::new(FaultCode::InvalidParams, text));
         }
         let (request, id, wants) = request.into_parts();
-        let outcome = self.inference(logged, &extra).infer(request).await;
+        let outcome = self.inference(call, logged, &extra).infer(request).await;
         let Inferred { reply, mut room, flight } = outcome.map_err(|error| self.failed(logged, error))?;
         self.record(logged, flight);
         drop(made);
@@ -388,8 +405,6 @@ pub struct Extra {
     traceparent: Option<String>,
     #[serde(default)]
     pub(super) stream: bool,
-    #[serde(default)]
-    local_only: bool,
 }
 
 impl Extra {

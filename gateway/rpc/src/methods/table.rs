@@ -230,6 +230,7 @@ const TABLE: &[Row] = &[
             optional("limit", "Count", "Maximum number of entries."),
             optional("cursor", "Text", "Pagination cursor: the value after cursor= in `next`."),
             optional("status", "Text", "Only those in this state."),
+            optional("idempotency_key", "Text", "Only the caller's job with this key, at whichever gateway."),
         ],
         "Jobs",
         "Lists the caller's jobs, newest first.",

@@ -33,20 +33,23 @@ impl RpcContext<'_> {
                 "params: this method has one result, which is not streamed: leave stream out",
             ));
         }
-        let inference = self.inference(logged, &extra);
+        let inference = self.inference(call, logged, &extra);
         let outcome = match route {
             TaskRoute::Predict => {
                 let (request, room) = PredictRequest::decode(json, room).await?;
+                self.ignore(&request.ignored);
                 logged.is_for(&request.model);
                 request.run(inference, room).await
             }
             TaskRoute::Embed => {
                 let (request, room) = EmbeddingsRequest::decode(json, room).await?;
+                self.ignore(request.ignored());
                 logged.is_for(&request.model);
                 request.run(inference, room).await
             }
             TaskRoute::Rerank => {
                 let (mut request, room) = RerankRequest::decode(json, room, RerankApi::CohereV2).await?;
+                self.ignore(&request.ignored);
                 let model = request.model.take().map_or_else(|| inference.only_reranker(), Ok)?;
                 logged.is_for(&model);
                 request.run(inference, room, &model, self.id.clone()).await

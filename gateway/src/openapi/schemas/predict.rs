@@ -123,6 +123,7 @@ fn prediction() -> Value {
             "reasons": {"type": "array", "items": text("What failed a pipeline's verdict, or was left out.")},
             "truncated": flag("The list of boxes was cut, or only the start of the text was read."),
             "verdict": verdict(),
+            "image_check": image_check(),
         },
         "examples": [{
             "model_name": "surface",
@@ -199,6 +200,23 @@ fn index() -> Value {
 
 fn score() -> Value {
     json!({"type": "number", "description": "The confidence score."})
+}
+
+fn image_check() -> Value {
+    let number = |description: &str| json!({"type": "number", "description": description});
+    json!({
+        "type": "object",
+        "description": "Only for a model with an image check.",
+        "required": ["brightness", "contrast", "sharpness", "state"],
+        "properties": {
+            "brightness": number("The mean grey level."),
+            "contrast": number("The spread of the grey levels."),
+            "sharpness": number("The strength of the edges."),
+            "state": {"enum": ["passed", "near", "failed"], "description": "Whether the image is within the limits."},
+            "cause": text("Unless it passed: what is wrong with the image."),
+            "limit": number("Unless it passed: the limit that it is near or beyond."),
+        },
+    })
 }
 
 fn verdict() -> Value {

@@ -1,7 +1,52 @@
-//! The `data` of an output, for servers that do not send binary tensors. Pure.
+//! The `data` of a tensor, for servers without binary tensors. Pure.
 
-use lineside_wire::Datatype;
-use serde_json::{Deserializer, value::RawValue};
+use lineside_wire::{Datatype, bytes_elements};
+use serde_json::{
+    Deserializer,
+    value::{RawValue, to_raw_value},
+};
+
+/// Converts the bytes of a tensor with so many elements to a flat array.
+///
+/// # Errors
+/// JSON has no form for them. The text follows the tensor's name.
+pub(super) fn encode(bytes: &[u8], datatype: Datatype, elements: u64) -> Result<Box<RawValue>, String> {
+    macro_rules! numbers {
+        ($type:ty) => {
+            bytes.as_chunks().0.iter().map(|bytes| <$type>::from_le_bytes(*bytes)).collect::<Vec<_>>()
+        };
+    }
+    // JSON would carry the others as null.
+    macro_rules! finite {
+        ($type:ty) => {{
+            let numbers = numbers!($type);
+            if !numbers.iter().all(|number| number.is_finite()) {
+                return Err("holds NaN or infinity, which JSON does not have".to_owned());
+            }
+            to_raw_value(&numbers)
+        }};
+    }
+    let json = match datatype {
+        Datatype::Bool => to_raw_value(&bytes.iter().map(|byte| *byte != 0).collect::<Vec<_>>()),
+        Datatype::Uint8 => to_raw_value(bytes),
+        Datatype::Uint16 => to_raw_value(&numbers!(u16)),
+        Datatype::Uint32 => to_raw_value(&numbers!(u32)),
+        Datatype::Uint64 => to_raw_value(&numbers!(u64)),
+        Datatype::Int8 => to_raw_value(&numbers!(i8)),
+        Datatype::Int16 => to_raw_value(&numbers!(i16)),
+        Datatype::Int32 => to_raw_value(&numbers!(i32)),
+        Datatype::Int64 => to_raw_value(&numbers!(i64)),
+        Datatype::Fp32 => finite!(f32),
+        Datatype::Fp64 => finite!(f64),
+        Datatype::Fp16 | Datatype::Bf16 => return Err(format!("is {datatype}, which JSON does not have")),
+        Datatype::Bytes => {
+            let elements = bytes_elements(bytes, elements).map_err(|error| format!("is invalid: {error}"))?;
+            let texts: Result<Vec<_>, _> = elements.into_iter().map(std::str::from_utf8).collect();
+            to_raw_value(&texts.map_err(|_| "holds bytes that are not UTF-8, which JSON does not have")?)
+        }
+    };
+    Ok(json.expect("numbers and texts are JSON"))
+}
 
 /// Converts a flat or nested array to a tensor's bytes. The caller checks their number against the shape.
 pub(super) fn decode(data: &RawValue, datatype: Datatype) -> Result<Vec<u8>, String> {

@@ -9,6 +9,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::{
     JSON,
     completion::{Expected, Reasoning},
+    images,
     tool_calls::{arguments_text, call_id},
 };
 use crate::{config::Protocol, exchange::HttpCall};
@@ -76,8 +77,10 @@ struct Document<'a> {
 struct Message<'a> {
     #[serde(borrow)]
     role: Cow<'a, str>,
-    #[serde(borrow)]
-    content: Option<&'a RawValue>,
+    content: Option<Box<RawValue>>,
+    /// Ollama's spelling of images, which becomes parts of the content.
+    #[serde(skip_serializing)]
+    images: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -160,6 +163,11 @@ pub(super) fn encode(
         serde_json::from_slice(prompt).map_err(|error| format!("the prompt cannot be read: {error}"))?;
     let is_chat = document.messages.is_some();
     document.messages.iter_mut().for_each(|messages| complete_tool_messages(messages));
+    for message in document.messages.iter_mut().flatten() {
+        if let Some(images) = message.images.take().filter(|images| !images.is_empty()) {
+            message.content = Some(images::content_with(message.content.as_deref(), &images)?);
+        }
+    }
     let expected = Expected {
         has_effort: document.reasoning_effort.is_some(),
         max_tokens: params.max_tokens.or(target.limits_tokens.then_some(BUDGET_MAX_TOKENS)),
@@ -388,7 +396,7 @@ impl Message<'_> {
             #[serde(rename = "text")]
             _text: IgnoredAny,
         }
-        let content = self.content.map_or("\"\"", RawValue::get);
+        let content = self.content.as_deref().map_or("\"\"", RawValue::get);
         content.starts_with('"') || serde_json::from_str::<Vec<TextPart>>(content).is_ok()
     }
 }

@@ -19,6 +19,7 @@ pub(super) struct Message {
     reasoning_content: Option<Box<RawValue>>,
     reasoning: Option<Box<RawValue>>,
     thinking: Option<Box<RawValue>>,
+    images: Option<Vec<serde::de::IgnoredAny>>,
 }
 
 #[derive(Deserialize)]
@@ -40,6 +41,9 @@ struct Part {
 
 impl Message {
     pub(super) fn read(self) -> Result<ChatMessage, String> {
+        if self.images.is_some_and(|images| !images.is_empty()) {
+            return Err("a message has images, and this model accepts only text".to_owned());
+        }
         let (mut content, mut reasoning) = (String::new(), String::new());
         match self.content {
             // A message that only calls tools has none.

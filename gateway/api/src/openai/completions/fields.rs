@@ -5,6 +5,7 @@ use lineside_gateway_core::inference::Field;
 const TEXT_ONLY: &str = "models generate only text, so leave it out";
 const LABELS: &str = "they only label a request, and nothing is stored";
 const SPEED: &str = "they only affect caching or speed";
+const VERSION: Field = Field::rejected("version", &[], "write the model as NAME:VERSION");
 
 /// The fields of `/v1/chat/completions`, before `MESSAGES_FIELDS` and `SHARED_FIELDS`.
 pub const CHAT_FIELDS: &[Field] = &[
@@ -16,6 +17,7 @@ pub const CHAT_FIELDS: &[Field] = &[
     Field::honoured("stream_options"),
     Field::honoured("functions"),
     Field::honoured("function_call"),
+    VERSION,
     Field::rejected("audio", &[], TEXT_ONLY),
     Field::rejected("modalities", &[r#"["text"]"#, "[]"], TEXT_ONLY),
     Field::rejected("moderation", &[], "there is no moderation model, so leave it out"),
@@ -40,5 +42,6 @@ pub const COMPLETION_FIELDS: &[Field] = &[
     Field::honoured("logprobs"),
     Field::honoured("stream"),
     Field::honoured("stream_options"),
+    VERSION,
     Field::ignored("user", "it only labels a request"),
 ];

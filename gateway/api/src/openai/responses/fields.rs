@@ -13,7 +13,6 @@ pub const RESPONSES_FIELDS: &[Field] = &[
     Field::ignored("background_options", "background is rejected"),
     Field::rejected("context_management", &["[]"], "shorten the input, or set truncation to auto"),
     Field::rejected("conversation", &[], STATELESS),
-    Field::ignored("image", "images are rejected"),
     Field::honoured("include"),
     Field::honoured("input"),
     Field::honoured("instructions"),

@@ -4,8 +4,8 @@ use std::fmt::Display;
 
 use lineside_gateway_core::errors::{excerpt, invalid};
 use lineside_wire::Fault;
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::{Value, json, value::RawValue};
 
 use super::json::{array, object, raw, string};
 
@@ -34,6 +34,41 @@ struct Part {
     kind: Option<String>,
     #[serde(alias = "refusal")]
     text: Option<String>,
+    image_url: Option<String>,
+    detail: Option<String>,
+}
+
+/// A message's content: a string, or with images a list of parts in their order.
+#[derive(Default)]
+struct Content {
+    /// Those up to the last image.
+    parts: Vec<Value>,
+    text: String,
+}
+
+impl Content {
+    fn push_image(&mut self, url: &str, detail: Option<&str>) {
+        let text = std::mem::take(&mut self.text);
+        self.parts.extend(text_part(&text));
+        let mut image = json!({"url": url});
+        if let Some(detail) = detail {
+            image["detail"] = detail.into();
+        }
+        self.parts.push(json!({"type": "image_url", "image_url": image}));
+    }
+}
+
+impl Serialize for Content {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.parts.is_empty() {
+            return serializer.serialize_str(&self.text);
+        }
+        serializer.collect_seq(self.parts.iter().chain(&text_part(&self.text)))
+    }
+}
+
+fn text_part(text: &str) -> Option<Value> {
+    (!text.is_empty()).then(|| json!({"type": "text", "text": text}))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -49,7 +84,7 @@ enum Role {
 #[derive(Serialize)]
 struct Message<'a> {
     role: Role,
-    content: String,
+    content: Content,
     #[serde(skip_serializing_if = "String::is_empty")]
     reasoning_content: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -106,7 +141,13 @@ impl<'a> Chat<'a> {
         match item.kind.as_deref().unwrap_or(if is_reference { "item_reference" } else { "message" }) {
             "message" => {
                 let role = role_of(&item.role.ok_or_else(|| missing("role"))?, place)?;
-                self.say(role, &text(item.content.ok_or_else(|| missing("content"))?, "content")?);
+                let content = item.content.ok_or_else(|| missing("content"))?;
+                if role == Role::User {
+                    // Each is a message of its own, so there is nothing to append to.
+                    self.turn(role).content = content_of(content, &format_args!("{place}.content"))?;
+                } else {
+                    self.say(role, &text(content, "content")?);
+                }
             }
             "reasoning" => {
                 let mut reasoning = item.content.map_or(Ok(String::new()), |json| text(json, "content"))?;
@@ -129,7 +170,7 @@ impl<'a> Chat<'a> {
             "function_call_output" => {
                 let content = text(item.output.ok_or_else(|| missing("output"))?, "output")?;
                 let result = self.turn(Role::Tool);
-                (result.content, result.tool_call_id, result.name) = (content, item.call_id, item.name);
+                (result.content.text, result.tool_call_id, result.name) = (content, item.call_id, item.name);
             }
             kind => return Err(unsupported_item(kind, place)),
         }
@@ -138,7 +179,7 @@ impl<'a> Chat<'a> {
 
     fn say(&mut self, role: Role, text: &str) {
         let separator = if role == Role::Assistant { "\n" } else { "\n\n" };
-        append(&mut self.turn(role).content, separator, text);
+        append(&mut self.turn(role).content.text, separator, text);
     }
 
     /// Returns the message that the next item of this role goes into.
@@ -154,7 +195,7 @@ impl<'a> Chat<'a> {
         if !continues {
             self.0.push(Message {
                 role,
-                content: String::new(),
+                content: Content::default(),
                 reasoning_content: String::new(),
                 tool_calls: Vec::new(),
                 tool_call_id: None,
@@ -194,29 +235,41 @@ fn unsupported_item(kind: &str, place: &str) -> Fault {
     })
 }
 
-/// Returns the text of a string or of content parts, which are joined by line breaks as those of a chat are.
+/// Returns the text of a content that cannot have images.
 fn text_of(content: &RawValue, place: &dyn Display) -> Result<String, Fault> {
-    if let Some(text) = string(content) {
-        return Ok(text);
+    let Content { parts, text } = content_of(content, place)?;
+    if parts.is_empty() {
+        Ok(text)
+    } else {
+        Err(invalid(format!("{place} has an image: send it in a user's message")))
     }
-    let mut text = String::new();
-    for (index, part) in array(content, place, "a string or an array of parts")?.into_iter().enumerate() {
+}
+
+/// Reads a string or content parts, whose texts are joined by line breaks as those of a chat are.
+fn content_of(json: &RawValue, place: &dyn Display) -> Result<Content, Fault> {
+    if let Some(text) = string(json) {
+        return Ok(Content { parts: Vec::new(), text });
+    }
+    let mut content = Content::default();
+    for (index, part) in array(json, place, "a string or an array of parts")?.into_iter().enumerate() {
         let part: Part = object(part, format_args!("{place}[{index}]"))?;
-        let kind = part.kind.as_deref().unwrap_or("text");
-        if !matches!(
-            kind,
-            "input_text" | "output_text" | "text" | "reasoning_text" | "summary_text" | "refusal"
-        ) {
-            return Err(invalid(format!(
-                "{place}[{index}] has the type {:?}, but language models here accept only text: leave out images, \
-                 files and audio",
-                excerpt(kind)
-            )));
+        let missing = |member: &str| invalid(format!("{place}[{index}].{member} is missing"));
+        match part.kind.as_deref().unwrap_or("text") {
+            "input_text" | "output_text" | "text" | "reasoning_text" | "summary_text" | "refusal" => {
+                append(&mut content.text, "\n", &part.text.ok_or_else(|| missing("text"))?);
+            }
+            // A `file_id` in its place would name a file that the upstream does not have.
+            "input_image" => content
+                .push_image(&part.image_url.ok_or_else(|| missing("image_url"))?, part.detail.as_deref()),
+            kind => {
+                return Err(invalid(format!(
+                    "{place}[{index}] has the type {:?}, but only text and images are accepted: leave out files and audio",
+                    excerpt(kind)
+                )));
+            }
         }
-        let part = part.text.ok_or_else(|| invalid(format!("{place}[{index}].text is missing")))?;
-        append(&mut text, "\n", &part);
     }
-    Ok(text)
+    Ok(content)
 }
 
 fn append(text: &mut String, separator: &str, more: &str) {

@@ -87,7 +87,7 @@ fn what_is_not_supported_is_rejected_by_name() {
         ("input", json!([{"id": "msg_1"}]), "input[0] is an item_reference"),
         ("input", json!([{"type": "web_search_call"}]), "web_search_call"),
         ("input", json!([{"role": "tool", "content": "61"}]), "function_call_output"),
-        ("input", part(json!({"type": "input_image"})), "input[0].content[0] has the type \"input_image\""),
+        ("input", part(json!({"type": "input_file"})), "input[0].content[0] has the type \"input_file\""),
         ("input", part(json!({"type": "input_text"})), "input[0].content[0].text is missing"),
         ("tools", json!([{"type": "web_search"}]), "tools[0] has the type \"web_search\""),
         ("tools", json!([{"type": "function", "function": {"name": "x"}}]), "tools[0].name is missing"),

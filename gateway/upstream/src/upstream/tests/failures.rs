@@ -1,5 +1,6 @@
 //! Upstreams that are down, slow, busy or misconfigured.
 
+use crate::mock::upstream;
 use std::fs;
 
 use UpstreamFailure::*;
@@ -30,10 +31,6 @@ fn closed_port() -> (TcpSocket, String) {
 fn config(urls: &[&str]) -> UpstreamConfig {
     let urls = urls.iter().map(ToString::to_string).collect();
     UpstreamConfig { name: "hq".into(), urls, protocol: Protocol::Oip, ..UpstreamConfig::default() }
-}
-
-fn upstream(config: UpstreamConfig) -> Arc<Upstream> {
-    Upstream::new(config, Arc::default())
 }
 
 fn within(ms: u64) -> Forwarding<'static> {

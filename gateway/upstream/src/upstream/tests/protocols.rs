@@ -129,7 +129,7 @@ async fn path_of_an_openai_url_replaces_v1() {
 async fn proxy_gets_the_whole_url() {
     let (server, proxy) = (Mock::start([]).await, Mock::start([ok()]).await);
     let config = UpstreamConfig { proxy: Some(proxy.url.clone()), ..server.config(Protocol::Oip) };
-    call(&Upstream::new(config, Arc::default())).await.unwrap();
+    call(&crate::mock::upstream(config)).await.unwrap();
     assert_eq!(proxy.requests()[0].line, format!("POST {}/v2/models/m/infer", server.url));
 }
 
