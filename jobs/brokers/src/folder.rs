@@ -195,7 +195,8 @@ impl Folder {
             let to = source.to_text();
             // A file that is moved back has a new status change time, and so a new job.
             let id = Some(format!("{to} {changed}").into_bytes());
-            room.send(Message { content, receipt: source, id, reply_to: Some(to), expires_in: None });
+            let part = Some(source.name.to_string_lossy().into_owned());
+            room.send(Message { content, receipt: source, id, reply_to: Some(to), expires_in: None, part });
         }
     }
 

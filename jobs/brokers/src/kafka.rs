@@ -33,7 +33,7 @@ use tokio::{
 use crate::{
     BrokerConfig, Member, SaslMechanism,
     hex::{from_hex, to_hex},
-    request::Content,
+    request::{Content, PART},
     session::{
         Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message, Verdict,
     },
@@ -233,6 +233,7 @@ fn message(record: ConsumerRecord, requests: &str) -> Message<(i32, i64)> {
         receipt: (record.partition, record.offset),
         reply_to: Some(serde_json::to_string(&address).expect("texts")),
         expires_in: None,
+        part: header(PART).map(|part| String::from_utf8_lossy(part).into_owned()),
         content: Content::up_to(MESSAGE_BYTES_MAX, record.value.unwrap_or_default()),
     }
 }

@@ -23,7 +23,7 @@ use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 use self::consumer::{PREFETCH, Subscription};
 use crate::{
     BrokerConfig,
-    request::Content,
+    request::{Content, PART},
     server::{Server, password},
     session::{
         Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message, Verdict,
@@ -162,6 +162,11 @@ fn message(delivery: Incoming) -> Message<Acker> {
         id: id.map(String::into_bytes),
         reply_to: address.map(|address| serde_json::to_string(&address).expect("texts")),
         expires_in: expires_ms.map(Duration::from_millis),
+        part: properties
+            .headers()
+            .as_ref()
+            .and_then(|headers| headers.inner().get(PART)?.as_long_string())
+            .map(ToString::to_string),
     }
 }
 

@@ -24,7 +24,7 @@ use tokio::{
 
 use crate::{
     BrokerConfig, Member,
-    request::Content,
+    request::{Content, PART},
     server::{Server, password},
     session::{
         Answer, CONNECT_WITHIN, Connection, Delivery, Link, Lost, MESSAGE_BYTES_MAX, Message, Verdict,
@@ -125,6 +125,7 @@ fn message(Entry { id, fields }: Entry, requests: &str) -> Message<String> {
         id: Some(address.id.clone().into_bytes()),
         reply_to: Some(serde_json::to_string(&address).expect("texts")),
         expires_in: None,
+        part: field(PART).map(text),
     }
 }
 

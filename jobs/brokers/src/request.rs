@@ -13,7 +13,7 @@ use bytes::Bytes;
 use lineside_disk::text::{self, NotText};
 use lineside_jobs::Request;
 use serde::{Deserialize, de::IgnoredAny};
-use serde_json::{Value, json};
+use serde_json::{Value, json, value::RawValue};
 
 use crate::field;
 
@@ -23,6 +23,13 @@ pub(crate) const UNCONFIRMED_BYTES_MAX: usize = 64 << 10;
 /// The header of a job whose route depends on its model's task. The gateway chooses the route when the job runs: a message
 /// can arrive before its model is loaded.
 pub const AUTO_ROUTE: (&str, &str) = ("x-lineside-route", "auto");
+
+/// The name of a message's part number: as a property, a header, or a field.
+pub(crate) const PART: &str = "part";
+
+/// The header in which a job keeps it, and its limit.
+const PART_HEADER: &str = "x-lineside-part";
+const PART_BYTES_MAX: usize = 128;
 
 /// What a JPEG, PNG or TIFF file begins with.
 const PICTURES: [&[u8]; 4] = [b"\xff\xd8\xff", b"\x89PNG", b"II*\0", b"MM\0*"];
@@ -70,6 +77,8 @@ pub(crate) struct Asked {
     pub(crate) priority: u8,
     /// The sender's own name for the request.
     pub(crate) id: Option<String>,
+    /// The part number for its record.
+    pub(crate) part: Option<String>,
 }
 
 /// Why a message can become no job. Its sender is told, where there is an address for that.
@@ -114,6 +123,8 @@ struct Document {
     #[serde(default)]
     id: Option<Value>,
     #[serde(default)]
+    part: Option<Box<RawValue>>,
+    #[serde(default)]
     parameters: Option<Value>,
 }
 
@@ -141,8 +152,12 @@ pub(crate) fn read(
         headers: headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
         body,
     };
-    let predict =
-        |headers: &[_], body| Asked { request: post("predict", headers, body), priority: 0, id: None };
+    let predict = |headers: &[_], body| Asked {
+        request: post("predict", headers, body),
+        priority: 0,
+        id: None,
+        part: None,
+    };
     if is_picture(&body) {
         return Ok(predict(&[], body));
     }
@@ -173,7 +188,24 @@ pub(crate) fn read(
         request,
         priority: priority.and_then(|priority| priority.try_into().ok()).unwrap_or_default(),
         id: document.id.filter(|id| !id.is_null()).map(|id| id.to_string()),
+        part: document.part.as_deref().and_then(scalar),
     })
+}
+
+/// A string or a number as text. An array of that name is an input.
+fn scalar(value: &RawValue) -> Option<String> {
+    let number =
+        || serde_json::from_str::<serde_json::Number>(value.get()).ok().map(|number| number.to_string());
+    serde_json::from_str(value.get()).ok().or_else(number)
+}
+
+/// The header for a part number. No file fails for its name: of a long one the end is kept, which tells files apart.
+pub(crate) fn part_header(part: &str) -> Option<(String, String)> {
+    let part = part.replace(char::is_control, " ");
+    let start = (part.len().saturating_sub(PART_BYTES_MAX)..).find(|at| part.is_char_boundary(*at))?;
+    Some(part[start..].trim())
+        .filter(|part| !part.is_empty())
+        .map(|part| (PART_HEADER.to_owned(), part.to_owned()))
 }
 
 fn is_picture(body: &[u8]) -> bool {
@@ -249,5 +281,16 @@ mod tests {
         );
         let unconfirmed = Unfit::TooLong { bytes: 1 << 20, max: UNCONFIRMED_BYTES_MAX }.to_string();
         assert!(unconfirmed.contains("QoS 1"), "{unconfirmed}");
+    }
+
+    #[test]
+    fn a_part_number_is_a_string_or_a_number_and_always_fits_its_header() {
+        let part = |json: &'static str| read("m", Content::Whole(json.into()), 100, false).unwrap().part;
+        assert_eq!(part(r#"{"part": "SN-1"}"#).as_deref(), Some("SN-1"));
+        assert_eq!(part(r#"{"part": 4711}"#).as_deref(), Some("4711"));
+        assert_eq!(part(r#"{"part": [1]}"#), None);
+        let long = part_header(&format!("{}\n7.png", "ä".repeat(100))).unwrap().1;
+        assert!(long.len() <= PART_BYTES_MAX && long.ends_with("ä 7.png"), "{long}");
+        assert_eq!(part_header(" "), None);
     }
 }

@@ -50,6 +50,8 @@ pub(crate) struct Message<R> {
     pub(crate) reply_to: Option<String>,
     /// After how long nobody waits any more.
     pub(crate) expires_in: Option<Duration>,
+    /// What its record is found by: a file's name, or the message's property [`PART`](crate::request::PART).
+    pub(crate) part: Option<String>,
 }
 
 /// What became of a message.

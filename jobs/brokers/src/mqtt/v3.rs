@@ -83,7 +83,8 @@ async fn read(
                 let content = wanted.content(std::mem::take(&mut publish.payload));
                 let reply_to = Some(Address::new(topics.results.clone(), None).to_text());
                 let is_retained = publish.retain;
-                let message = Message { content, receipt: publish, id: None, reply_to, expires_in: None };
+                let message =
+                    Message { content, receipt: publish, id: None, reply_to, expires_in: None, part: None };
                 found.put(message, wanted, is_retained);
                 // A request refutes the probe, as where an ACL hides only its shared topic.
                 standing.problem(probe::UNSHARED, None);

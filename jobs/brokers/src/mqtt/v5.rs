@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     BrokerConfig, Member,
+    request::PART,
     session::{Answer, Connection, Delivery, Link, Lost, Message, Verdict},
     standing::Standing,
 };
@@ -177,6 +178,7 @@ fn message(mut publish: Publish, wanted: Wanted, topics: &Topics) -> Message<Pub
         receipt: publish,
         reply_to: Some(address.to_text()),
         expires_in: properties.message_expiry_interval.map(|seconds| Duration::from_secs(seconds.into())),
+        part: properties.user_properties.into_iter().find(|(name, _)| name == PART).map(|(_, part)| part),
     }
 }
 

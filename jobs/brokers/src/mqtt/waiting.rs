@@ -107,8 +107,8 @@ impl<P> Waiting<P> {
         };
         match (room, wanted) {
             (Ok(room), _) => {
-                let Message { content, receipt, id, reply_to, expires_in } = message;
-                let message = Message { content, receipt: (receipt, room), id, reply_to, expires_in };
+                let Message { content, receipt, id, reply_to, expires_in, part } = message;
+                let message = Message { content, receipt: (receipt, room), id, reply_to, expires_in, part };
                 let _fails_only_without_a_session = self.messages.try_send(message);
             }
             (Err(_), Wanted::Surely) => self.overrun.cancel(),
@@ -156,7 +156,14 @@ mod tests {
 
     fn message(body: Bytes) -> Message<()> {
         let reply_to = Some("results".to_owned());
-        Message { content: Content::Whole(body), receipt: (), id: None, reply_to, expires_in: None }
+        Message {
+            content: Content::Whole(body),
+            receipt: (),
+            id: None,
+            reply_to,
+            expires_in: None,
+            part: None,
+        }
     }
 
     #[tokio::test]

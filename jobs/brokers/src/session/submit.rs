@@ -63,16 +63,19 @@ pub(super) fn new_job(
     expires_in: Option<Duration>,
     desk: &Desk<'_>,
 ) -> NewJob {
-    let Asked { request, priority, id: own_id } = asked;
+    let Asked { mut request, priority, id: own_id, part } = asked;
+    request.headers.extend(part.as_deref().and_then(request::part_header));
     let id = id.or_else(|| own_id.map(String::into_bytes));
     // Some senders give all messages one id: only the same message under it is the same job.
     let key = id.map(|id| {
         let mut key = digest::Context::new(&digest::SHA256);
         let reply_to = reply_to.as_deref().unwrap_or_default();
         let texts = [&desk.config.name, reply_to, &request.target].map(str::as_bytes);
-        for part in texts.into_iter().chain([&*id, &*request.body]) {
-            key.update(&part.len().to_le_bytes());
-            key.update(part);
+        // With the part number, since the store rejects a known key for a request with other headers.
+        for bytes in texts.into_iter().chain([&*id, &*request.body]).chain(part.as_deref().map(str::as_bytes))
+        {
+            key.update(&bytes.len().to_le_bytes());
+            key.update(bytes);
         }
         to_hex(key.finish().as_ref())
     });

@@ -85,9 +85,10 @@ async fn one<L: Link>(
     unstored: &Unstored,
     desk: &Desk<'_>,
 ) -> (L::Receipt, Verdict) {
-    let Message { content, receipt, id, reply_to, expires_in } = message;
+    let Message { content, receipt, id, reply_to, expires_in, part } = message;
     let (verdict, answer) = match submit::read(content, desk) {
-        Ok(asked) => {
+        Ok(mut asked) => {
+            asked.part = part.or(asked.part);
             let job = submit::new_job(asked, id, reply_to.clone(), expires_in, desk);
             let when_full = if L::CAN_REQUEUE { WhenFull::Fail } else { WhenFull::Wait };
             match submit::submit(job, when_full, desk).await {

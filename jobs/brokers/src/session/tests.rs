@@ -178,6 +178,7 @@ fn message(number: u32, id: &str, body: &'static [u8]) -> Message<u32> {
         id: Some(id.as_bytes().to_vec()),
         reply_to: Some("answers".to_owned()),
         expires_in: None,
+        part: None,
     }
 }
 
