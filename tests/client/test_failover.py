@@ -5,6 +5,7 @@ import json
 import multiprocessing
 import threading
 import time
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import httpx
@@ -277,6 +278,31 @@ def test_a_job_that_may_be_stored_never_goes_to_another_gateway(connect, fake):
     client = connect([first.url, second.url], discover=False)
     error = failure(lineside.Unauthenticated, lambda: client.submit_job("add", addends()))
     assert (error.executed, error.gateway, len(first.requests)) == ("maybe", second.url, 1)
+
+
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_job_whose_gateway_dies_exists_once(connect, cluster, fake, press, is_stored):
+    def die(handler):
+        if is_stored:
+            forward(press, deliver=False)(handler)
+        handler.server.shutdown()
+        handler.server.socket.close()
+
+    direct = connect(url(press))
+    before = {job.id for job in direct.list_jobs().jobs}
+    job = connect([fake(die).url, url(cluster["weld"])], discover=False).submit_job("add", addends(), timeout=4)
+    assert {job.id for job in direct.list_jobs().jobs} - before == {job.id}
+
+
+def test_an_idempotency_key_holds_at_every_gateway(connect, cluster):
+    key = uuid.uuid4().hex
+    jobs = [connect(url(cluster[name])).submit_job("add", addends(), idempotency_key=key) for name in ("press", "weld")]
+    assert jobs[0].id == jobs[1].id != connect(url(cluster["weld"])).submit_job("add", addends(), idempotency_key=key[1:]).id
+
+
+def test_an_oversized_body_is_reported_as_that(client):
+    error = failure(lineside.InvalidRequest, lambda: client.predict("surface-defects", bytes(80 << 20)))
+    assert (error.code, error.status, error.executed) == ("LIMIT_EXCEEDED", 413, "no")
 
 
 def test_waiting_for_a_job_outlasts_an_outage(fake, press):

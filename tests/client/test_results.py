@@ -13,6 +13,8 @@ import tritonclient.http as triton
 from fake import forward
 from harness import ROOT, request
 from lineside_client import Tensor
+from lineside_client._image import encode
+from PIL import Image
 from tritonclient.utils import np_to_triton_dtype
 
 SAMPLES = ROOT / "models/samples"
@@ -200,7 +202,7 @@ def test_bad_arguments_are_rejected_with_advice(client, connect):
         (lambda: client.infer("..", ADDENDS), "not a model's name"),
         (lambda: client.infer("add", {"a": [1]}), "from_list"),
         (lambda: client.infer("add", {"a": np.array([1j])}), "astype"),
-        (lambda: client.predict("color", np.zeros(3)), "PNG or JPEG"),
+        (lambda: client.predict("color", [0]), "a PIL image or a numpy array"),
         (lambda: client.generate("talk", "hi", n=2), "option n"),
         (lambda: client.submit_job("add", ADDENDS, idempotency_key="1"), "one gateway only"),
         (lambda: Tensor.from_list([[1], [1, 2]], "INT8"), "same length"),
@@ -209,3 +211,35 @@ def test_bad_arguments_are_rejected_with_advice(client, connect):
         with pytest.raises((ValueError, TypeError), match=advice) as caught:
             call()
         assert "secret" not in str(caught.value)
+
+
+def test_predict_takes_pixels_in_a_stated_order(client):
+    file = SAMPLES / "tray-inspection/good.png"
+    image = Image.open(file).convert("RGB")
+    expected, rgb = client.predict("part-finder", file).raw, np.asarray(image)
+    assert expected["boxes"]
+    for pixels, channels in [(image, None), (rgb, "RGB"), (rgb[:, :, ::-1], "BGR")]:
+        assert client.predict("part-finder", pixels, channels=channels).raw == expected
+        job = client.submit_job("part-finder", {"image": pixels}, channels=channels)
+        assert client.wait_job(job.id).output["boxes"] == expected["boxes"]
+    for pixels, advice in [(rgb, "BGR"), (rgb / 255, "uint8"), (rgb.transpose(2, 0, 1), "shape")]:
+        with pytest.raises((TypeError, ValueError), match=advice):
+            client.predict("part-finder", pixels)
+
+
+@pytest.mark.parametrize(("shape", "dtype"), [((3, 5), "u1"), ((3, 5), "u2"), ((3, 5, 3), "u1"), ((3, 5, 4), "u1")])
+def test_pillow_reads_back_an_array(shape, dtype):
+    array = np.random.default_rng(1).integers(np.iinfo(dtype).max, size=shape, dtype=dtype)
+    decoded = lambda channels: np.asarray(Image.open(io.BytesIO(encode(array, channels))))
+    assert np.array_equal(decoded("RGB"), array)
+    assert np.array_equal(decoded("BGR"), array[..., [2, 1, 0, 3][: shape[2]]] if len(shape) == 3 else array)
+
+
+def test_a_job_with_half_floats_is_rejected_at_once(client):
+    with pytest.raises(lineside.InvalidRequest, match="respond-async"):
+        client.submit_job("echo-bf16", {"in_bf16": np.array([1], "f2")})
+
+
+def test_an_unknown_job_is_named_as_it_was_written(client):
+    with pytest.raises(lineside.NotFound, match="no such/job"):
+        client.get_job("no such/job")

@@ -6,17 +6,18 @@ import base64
 import json
 import math
 import os
+import re
 import uuid
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import parse_qs, quote, urlencode, urlsplit
 
 import httpx
 
 from ._errors import DeadlineExceeded, JobFailed, LinesideError, Unavailable, from_response
-from ._failover import BACKOFF_MAX_S, Emit, Failover, Flow, Read, Request, Sleep
+from ._failover import BACKOFF_MAX_S, LOG, Emit, Failover, Flow, Read, Request, Sleep
+from ._image import Channels, PilImage, encode, is_pil_image
 from ._results import Embeddings, Generation, Inference, Job, JobPage, JobStatus, Json, Prediction, Usage
 from ._tensor import Tensor
 
@@ -42,8 +43,9 @@ class Api:
     def predict(
         self,
         model: str,
-        image: str | os.PathLike[str] | bytes | BinaryIO | Mapping[str, Any],
+        image: str | os.PathLike[str] | bytes | BinaryIO | PilImage | NDArray[Any] | Mapping[str, Any],
         *,
+        channels: Channels | None = None,
         version: str | int | None = None,
         top_k: int | None = None,
         threshold: float | None = None,
@@ -51,13 +53,16 @@ class Api:
         part: str | None = None,
         timeout: float | None = None,
     ) -> Flow[Prediction]:
-        """Runs a model on an image file: its path, its bytes or the open file. A dict is JSON, for texts and tables."""
+        """Runs a model on an image: a path, a file's bytes, an open file, a PIL image or a numpy array.
+
+        A colour array needs `channels`, which is "BGR" for OpenCV. A dict is JSON, for texts and tables.
+        """
         query = _query(top_k=top_k, threshold=threshold, heatmap="true" if heatmap else None, part=part)
         request = self._request("POST", f"{_model_path(model, version)}/predict{query}", timeout, runs_model=True)
         if isinstance(image, Mapping):
             _set_json(request, image)
         else:
-            request.body = _file(image)
+            request.body = encode(image, channels)
         return self.failover.fetch(request, lambda _, body: Prediction.from_json(json.loads(body)))
 
     def infer(
@@ -107,17 +112,30 @@ class Api:
         """Like `generate`, but yields the parts as they come. Closing the iterator cancels the request."""
         return self._generate(model, prompt, timeout, options, is_streamed=True)
 
-    def submit_job(self, /, model: str, inputs: Mapping[str, Any], *, timeout: float | None = None, **options: Any) -> Flow[Job]:
+    def submit_job(
+        self,
+        /,
+        model: str,
+        inputs: Mapping[str, Any],
+        *,
+        channels: Channels | None = None,
+        idempotency_key: str | None = None,
+        timeout: float | None = None,
+        **options: Any,
+    ) -> Flow[Job]:
         """Stores a request for later. `inputs` are lists, arrays, or what the model's task takes, such as `image`.
 
-        `options` are fields of `/v1/predictions`, such as `priority`, `scheduled_at` and `webhook`.
+        With `channels`, the array `image` is an image and no tensor. A call with the `idempotency_key` of an earlier one
+        returns that one's job. `options` are fields of `/v1/predictions`, such as `priority`, `scheduled_at` and `webhook`.
         """
-        if "idempotency_key" in options:
-            raise TypeError("idempotency_key is not supported: it holds at one gateway only, and this client uses several")
+        key = uuid.uuid4().hex if idempotency_key is None else idempotency_key
+        if not re.fullmatch(r"[!#-~]{1,255}", key):
+            raise ValueError("idempotency_key must have 1 to 255 visible ASCII characters, without quotes")
+        encoded = {name: _job_input(value, channels if name == "image" else None) for name, value in inputs.items()}
         request = self._request("POST", "/v1/predictions", timeout)
-        _set_json(request, dict(model=model, input={name: _job_input(value) for name, value in inputs.items()}, **options))
-        request.headers["Idempotency-Key"] = uuid.uuid4().hex
-        return self.failover.fetch(request, _job)
+        _set_json(request, dict(model=model, input=encoded, **options))
+        request.headers["Idempotency-Key"] = key
+        return self._submit(request, is_repeat=idempotency_key is not None)
 
     def get_job(self, job_id: str, *, timeout: float | None = None) -> Flow[Job]:
         """Returns a job as it is now."""
@@ -166,6 +184,32 @@ class Api:
 
     def _request(self, method: str, path: str, timeout: float | None, runs_model: bool = False) -> Request:
         return Request(method, path, self.timeout if timeout is None else _seconds(timeout), runs_model=runs_model)
+
+    def _submit(self, request: Request, is_repeat: bool) -> Flow[Job]:
+        deadline = self.failover.clock() + request.timeout
+        try:
+            return (yield from self._find_or_submit(request, is_repeat, deadline))
+        except Unavailable as error:
+            is_gateway_dead = error.code == "UNREACHABLE" and error.executed == "maybe"
+            if not is_gateway_dead or not self.failover.gateways.first(without=[error.gateway or ""]):
+                raise
+            LOG.warning("%s may have stored the job before it died, and would run it again when it returns", error.gateway)
+        try:
+            return (yield from self._find_or_submit(request, True, deadline))
+        except LinesideError as error:
+            error.executed = "maybe"
+            raise
+
+    def _find_or_submit(self, request: Request, is_repeat: bool, deadline: float) -> Flow[Job]:
+        """A gateway knows only its own idempotency keys on a submission, and those of all in a list."""
+        if is_repeat:
+            # Behind this cursor, a gateway of an earlier release lists nothing.
+            query = _query(idempotency_key=request.headers["Idempotency-Key"], cursor="0.0")
+            lookup = Request("GET", f"/v1/predictions{query}", deadline - self.failover.clock())
+            if jobs := (yield from self.failover.fetch(lookup, _job_page)).jobs:
+                return jobs[-1]
+        request.timeout = deadline - self.failover.clock()
+        return (yield from self.failover.fetch(request, _job))
 
     def _generate(
         self, model: str, prompt: Prompt, timeout: float | None, options: Json, is_streamed: bool
@@ -254,15 +298,6 @@ def _plain(value: Any) -> Any:
     return value.tolist()
 
 
-def _file(source: Any) -> bytes:
-    if isinstance(source, str | os.PathLike):
-        return Path(source).read_bytes()
-    content = source.read() if hasattr(source, "read") else source
-    if not isinstance(content, bytes | bytearray | memoryview):
-        raise TypeError(f"an image is a path, bytes or a binary file, not {type(content).__name__}: encode it as PNG or JPEG")
-    return bytes(content)
-
-
 def _tensor(name: str, value: Tensor | NDArray[Any]) -> Tensor:
     if isinstance(value, Tensor):
         return value
@@ -271,9 +306,9 @@ def _tensor(name: str, value: Tensor | NDArray[Any]) -> Tensor:
     return Tensor.from_numpy(value)
 
 
-def _job_input(value: Any) -> Any:
-    if isinstance(value, bytes | bytearray | os.PathLike) or hasattr(value, "read"):
-        return f"data:application/octet-stream;base64,{base64.b64encode(_file(value)).decode()}"
+def _job_input(value: Any, channels: Channels | None) -> Any:
+    if channels or isinstance(value, bytes | bytearray | os.PathLike) or hasattr(value, "read") or is_pil_image(value):
+        return f"data:application/octet-stream;base64,{base64.b64encode(encode(value, channels)).decode()}"
     return value
 
 

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 import httpx
 
-from ._errors import DeadlineExceeded, LinesideError, Unavailable, from_response
+from ._errors import DeadlineExceeded, InvalidRequest, LinesideError, Unavailable, from_response
 from ._gateways import Gateways, addresses_of
 
 T = TypeVar("T")
@@ -30,6 +30,8 @@ BACKOFF_MIN_S, BACKOFF_MAX_S = 0.05, 1.0
 # A request that keeps breaking connections may be the cause, and must not reach every gateway.
 EXECUTIONS_MAX = 3
 RESPONSE_BYTES_MAX = 1 << 30
+# A shorter body fits the buffers of a connection, so its rejection arrives.
+BUFFERED_BYTES = 64 << 10
 # These ask the client to slow down. Going to another gateway would evade that.
 SLOW_DOWN = ("BUSY", "RATE_LIMITED")
 # Another gateway can help with these, but waiting cannot.
@@ -124,6 +126,8 @@ class Failover:
                 return (yield from self._attempt(url, request, receive))
             except LinesideError as error:
                 LOG.debug("%s %s failed: %s", request.method, request.path, error)
+                if error.code == "LOST" and len(request.body) > BUFFERED_BYTES:
+                    yield from self._check_size(url, request)
                 if error.executed != "no":
                     executions += 1
                     # Only the gateway that may have stored the job knows its idempotency key.
@@ -140,7 +144,9 @@ class Failover:
                     reported = error
                 other = None if is_pinned or error.code in SLOW_DOWN else self.gateways.first(without=failed)
                 pause = 0.0 if other else max(error.retry_after or 0, backoff * random.uniform(0.5, 1))
-                if self.clock() + pause >= request.deadline:
+                # A dead gateway gets half of the time to restart. The rest is for another one.
+                is_given_up = is_pinned and error.code == "UNREACHABLE" and len(self.gateways.urls) > 1
+                if self.clock() + pause >= request.deadline - (request.timeout / 2 if is_given_up else 0):
                     reported.executed = error.executed
                     raise reported from reported.__cause__
             if not other:
@@ -216,11 +222,8 @@ class Failover:
 
     def _learn(self, url: str, method: str, timeout: float, deadline: float) -> Flow[str | None]:
         """Learns the gateways by one JSON-RPC method. Returns the name of its error, if it fails."""
-        request = Request("POST", "/rpc", timeout, json.dumps({"jsonrpc": "2.0", "id": 1, "method": method}).encode())
-        request.deadline = deadline
 
-        def receive(_: httpx.Headers) -> Flow[str | None]:
-            document = json.loads((yield from self._body(request)))
+        def read(document: Any) -> str | None:
             if "result" not in document:
                 return str(document["error"]["data"]["name"])
             result = document["result"]
@@ -228,7 +231,34 @@ class Failover:
             self.gateways.learn(url, addresses, self.clock())
             return None
 
-        return (yield from self._attempt(url, request, receive))
+        return self._call(url, method, timeout, deadline, read)
+
+    def _check_size(self, url: str, request: Request) -> Flow[None]:
+        """Raises if a connection broke because its gateway had rejected the body, and closed it while that was being sent."""
+        deadline = min(request.deadline, self.clock() + DISCOVERY_TIMEOUT_S)
+        try:
+            limit = yield from self._call(url, "gateways.list", request.timeout, deadline, _body_limit)
+        except LinesideError:
+            return
+        if limit and len(request.body) > limit:
+            message = f"the body has {len(request.body)} bytes, but gateway.body_bytes_max is {limit}: send less"
+            error = InvalidRequest(message, "LIMIT_EXCEEDED", "no")
+            error.status, error.gateway = 413, url
+            raise error
+
+    def _call(self, url: str, method: str, timeout: float, deadline: float, read: Callable[[Any], T]) -> Flow[T]:
+        request = Request("POST", "/rpc", timeout, json.dumps({"jsonrpc": "2.0", "id": 1, "method": method}).encode())
+        request.deadline = deadline
+
+        def receive(_: httpx.Headers) -> Flow[T]:
+            return read(json.loads((yield from self._body(request))))
+
+        return self._attempt(url, request, receive)
+
+
+def _body_limit(document: Any) -> int:
+    """0 from a gateway of an earlier release."""
+    return int(document.get("result", {}).get("body_bytes_max", 0))
 
 
 def _may_retry(error: LinesideError, request: Request, executions: int) -> bool:

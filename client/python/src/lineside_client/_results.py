@@ -67,6 +67,11 @@ class Prediction:
             raw,
         )
 
+    @property
+    def image_check(self) -> Json | None:
+        """The image's brightness, contrast and sharpness, and their `state`, if the model checks them."""
+        return self.raw.get("image_check")
+
 
 @dataclass(frozen=True)
 class Inference:
