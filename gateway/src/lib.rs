@@ -21,7 +21,7 @@ mod server;
 mod web_ui;
 
 pub use lineside_gateway_core::{
-    auth::{CODE_LIFETIME, LOGIN_LIFETIME, LoginCode, LoginParams, SESSION_LIFETIME},
+    auth::{CODE_LIFETIME, LOGIN_LIFETIME, LoginCode, LoginParams, Operator, SESSION_LIFETIME},
     cluster::{
         Administration, Change, Cluster, InferenceBackend, Invitation, JobBackend, LogControl, Membership,
         MembershipReport, ModelRegistry, ModelUpload, Order, PushOptions, PushedModel, Sessions, Telemetry,

@@ -98,3 +98,20 @@ def test_guesses_are_throttled_and_with_https_the_link_uses_it(tmp_path):
         statuses = [exchange(f"lsc_{number:032x}") for number in range(20)]
         assert set(statuses[:10]) == {401} and 429 in statuses
         assert exchange(done.stdout.strip().partition("#code=")[2]) == 200
+
+
+def test_a_login_needs_the_passphrase_for_a_key_that_outlasts_it(tmp_path):
+    right, wrong = tmp_path / "right", tmp_path / "wrong"
+    for file in (right, wrong):
+        file.touch(mode=0o600)
+        file.write_text(f"only a dummy that is {file.name}\n")
+    with Member(tmp_path, binary=binary()) as member:
+        # Any text opens a key without a passphrase.
+        early = log_in(member, "--passphrase-file", wrong)
+        assert member.run("certs", "passphrase", "--new-passphrase-file", right).returncode == 0
+        assert "--ask-passphrase" in member.run("login").stderr
+        assert "passphrase" in member.run("login", "--passphrase-file", wrong).stderr
+        hours = lambda user, name: round((user.call("keys.create", name=name)["expires"] - time.time()) / HOUR)
+        assert (hours(early, "early"), hours(log_in(member), "plain")) == (12, 12)
+        assert "passphrase" in log_in(member).error("keys.create", name="long", expires_in_s=13 * HOUR)
+        assert hours(log_in(member, "--passphrase-file", right), "trusted") == 365 * 24

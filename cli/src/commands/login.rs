@@ -1,6 +1,9 @@
 //! `lineside login`: a link with which a browser on another computer logs in to the web UI.
 
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::{
+    net::{SocketAddr, ToSocketAddrs as _},
+    path::PathBuf,
+};
 
 use clap::Args;
 use lineside_certs::roles;
@@ -9,7 +12,10 @@ use lineside_gateway::{CODE_LIFETIME, LoginCode, LoginParams, SESSION_LIFETIME};
 use lineside_wire::FaultCode;
 use serde::Serialize;
 
-use super::connect::{ConnectArgs, Ready, connect, members, not_answered, runtime};
+use super::{
+    connect::{ConnectArgs, Ready, connect, members, not_answered, runtime},
+    passphrase::PassphraseArgs,
+};
 use crate::{
     config::{Tls, host_name},
     exit::{Exit, Failure, OrFail as _, Outcome},
@@ -26,6 +32,12 @@ pub(crate) struct LoginArgs {
     /// Who logs in; shown in the log and with corrections
     #[arg(long, default_value = "operator")]
     name: String,
+    /// A file with the CA key's passphrase, so that the login can create API keys that outlast it
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+    /// Prompt for that passphrase
+    #[arg(long, conflicts_with = "passphrase_file")]
+    ask_passphrase: bool,
     #[command(flatten)]
     format: FormatArgs,
 }
@@ -41,7 +53,10 @@ struct Link {
 impl LoginArgs {
     pub(crate) fn run(self) -> Outcome {
         let ready = self.connect.ready()?;
-        let params = LoginParams { name: self.name };
+        let is_given = self.ask_passphrase || self.passphrase_file.is_some();
+        let source = PassphraseArgs { passphrase_file: self.passphrase_file };
+        let passphrase = is_given.then(|| source.present(&ready.config)).transpose()?;
+        let params = LoginParams { name: self.name, passphrase: passphrase.as_deref().cloned() };
         let login: LoginCode = runtime()?.block_on(async {
             let client = connect(&ready.identity, &ready.addresses).await?;
             let login = create(&client, &ready, &params).await;
@@ -58,6 +73,12 @@ impl LoginArgs {
             .output
             .write(format_args!("{url}\n"), &Link { url: url.clone(), expires: login.expires })?;
         output::note(advice(http, login.tls, &ready.config.data_dir_flag()));
+        if login.lacks_passphrase {
+            output::note(
+                "The CA key has a passphrase, so API keys that this login creates end with it. For lasting ones, add \
+                 --ask-passphrase.",
+            );
+        }
         Ok(Exit::Ok)
     }
 }

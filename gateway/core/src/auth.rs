@@ -34,7 +34,7 @@ pub use login::{LOGIN_LIFETIME, LoginCode, LoginParams, Session};
 use permission::OFFERED;
 pub use permission::Permission;
 pub(crate) use ring::KeyRing;
-pub use sessions::{CODE_LIFETIME, SESSION_LIFETIME};
+pub use sessions::{CODE_LIFETIME, Operator, SESSION_LIFETIME};
 
 /// How `Authorization` carries a key.
 const BEARER: &str = "bearer ";

@@ -13,6 +13,9 @@ pub trait Management: Sync {
     /// Whether the CA's key is on this machine. Without it, the methods about keys fail.
     fn has_authority(&self) -> bool;
 
+    /// Whether the CA's key has a passphrase that this member lacks.
+    fn is_authority_locked(&self) -> BoxFuture<'_, bool>;
+
     /// Lists the API keys, newest first.
     fn keys(&self) -> Later<'_, Vec<ApiKeyRow>>;
 

@@ -39,6 +39,10 @@ impl Management for MadeUp {
         true
     }
 
+    fn is_authority_locked(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
+
     fn keys(&self) -> Later<'_, Vec<ApiKeyRow>> {
         let row = ApiKeyRow {
             id: KEY.parse().unwrap(),

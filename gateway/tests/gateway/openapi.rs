@@ -239,7 +239,13 @@ async fn every_route_answers_as_the_document_says() {
         if operation.path.starts_with("/v1/records") {
             operation.key = format!("X-Api-Key: {login}\r\n");
         }
-        operation.code = gate.shared.make_login_code("anna".to_owned(), gate.address).code;
+        operation.code = gate
+            .shared
+            .make_login_code(
+                lineside_gateway::Operator { name: "anna".to_owned(), has_passphrase: false },
+                gate.address,
+            )
+            .code;
         let usual = if operation.path.ends_with("/predict") { "surface" } else { "add" };
         let mut asked = Vec::new();
         for (media, body) in operation.bodies() {

@@ -32,6 +32,8 @@ use tokio::{
 };
 
 use super::ca_key::{log_superseded, unreadable};
+use super::passphrase_guard::PassphraseGuard;
+use crate::config::Config;
 use crate::error::{FailureKind, MemberError, OrFail as _};
 
 /// Jobs that wait. Each takes a few syncs of the disk; beyond, the caller asks again or elsewhere.
@@ -128,6 +130,7 @@ pub(crate) struct CaHandle {
     certificates: Arc<ArcSwap<JoinCertificates>>,
     lists: watch::Receiver<Option<SignedTrust>>,
     problem: Arc<ArcSwapOption<String>>,
+    pub(crate) guard: PassphraseGuard,
 }
 
 impl CaHandle {
@@ -135,9 +138,14 @@ impl CaHandle {
     ///
     /// # Errors
     /// The system gives no thread.
-    pub(crate) fn start(authority: Authority, credentials: &Credentials) -> Result<Self, MemberError> {
+    pub(crate) fn start(
+        authority: Authority,
+        credentials: &Credentials,
+        config: &Config,
+    ) -> Result<Self, MemberError> {
         let node = credentials.identity().node();
-        Self::open(authority, node, credentials.clock().clone()).or_fail(
+        let opened = Self::open(authority, node, credentials.clock().clone());
+        opened.map(|ca| Self { guard: PassphraseGuard::new(config), ..ca }).or_fail(
             FailureKind::Failed,
             "cannot start",
             "the system gives no more threads: raise its limits",
@@ -165,7 +173,15 @@ impl CaHandle {
         thread::Builder::new().name("lineside-authority".to_owned()).spawn(move || worker.run(&jobs_out))?;
         let waiting = WaitingNodes::default();
         let waiting_web = WaitingNodes::default();
-        Ok(Self { jobs, waiting, waiting_web, certificates, lists, problem })
+        Ok(Self {
+            jobs,
+            waiting,
+            waiting_web,
+            certificates,
+            lists,
+            problem,
+            guard: PassphraseGuard::default(),
+        })
     }
 
     /// Told of every list that the authority signed. Closed when the worker has ended.

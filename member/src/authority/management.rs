@@ -27,6 +27,13 @@ impl Management for ClusterBackend {
         self.authority().is_ok()
     }
 
+    fn is_authority_locked(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async {
+            let Ok(ca) = self.authority() else { return false };
+            ca.guard.is_locked().await
+        })
+    }
+
     fn keys(&self) -> Later<'_, Vec<ApiKeyRow>> {
         Box::pin(async { self.authority()?.run(|authority, now| authority.keys(now)).await })
     }

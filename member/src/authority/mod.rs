@@ -6,5 +6,6 @@ pub(crate) mod ca_worker;
 pub(crate) mod https_certificate;
 pub(crate) mod login;
 mod management;
+mod passphrase_guard;
 pub(crate) mod trust_agent;
 pub(crate) mod trust_metrics;

@@ -110,7 +110,7 @@ fn assemble(
     let shares = roles.node && models::shares(config);
     let token = bootstrap.first_token();
     let Bootstrap { identity, origin, clock, authority, problem, seeds } = bootstrap;
-    let ca = authority.map(|authority| CaHandle::start(authority, &credentials)).transpose()?;
+    let ca = authority.map(|authority| CaHandle::start(authority, &credentials, config)).transpose()?;
     let opened = discovery_setup::open(config, &identity, seeds)?;
     let state = initial_state(config, roles, &identity, ca.is_some(), opened.epoch());
     let base = Base {

@@ -92,10 +92,9 @@ impl Service for MemberService {
                 Some(meter) => meter.serve(call),
                 None => refuse(call, &starting()),
             },
-            roles::LOGIN_CREATE => match login::create(&call, &self.local.state(), self.gateway.get()) {
-                Ok(code) => answer(call, &code),
-                Err(fault) => refuse(call, &fault),
-            },
+            roles::LOGIN_CREATE => {
+                login::serve(call, self.local.state(), self.gateway.get().cloned(), self.ca.clone())
+            }
             method::TRUST_GET => self.trust(call),
             method::CERTS_RENEW | method::CERTS_WEB => self.issue(call),
             roles::LOG => self.log(call),

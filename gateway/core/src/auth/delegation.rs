@@ -28,6 +28,10 @@ pub struct Delegation {
     /// `None` for an admin's certificate, which has no bounds.
     own: Option<Arc<ApiKey>>,
     is_login: bool,
+    /// It is a login that was given the passphrase of the CA key.
+    has_passphrase: bool,
+    /// The CA key has a passphrase that the member lacks.
+    is_ca_locked: bool,
     /// The gateway's limit for keys without their own.
     default_quota: Option<Quota>,
     /// In seconds since 1970.
@@ -57,6 +61,8 @@ impl Shared {
         let set = |number: u32| (number > 0).then_some(number);
         Delegation {
             is_login: own.as_ref().is_some_and(|key| self.is_login(key)),
+            has_passphrase: own.as_ref().is_some_and(|key| self.login.has_passphrase(*key.id)),
+            is_ca_locked: false,
             own,
             default_quota: quota(set(config.rate_per_second), set(config.burst)),
             now: seconds(self.clock.now()),
@@ -65,6 +71,12 @@ impl Shared {
 }
 
 impl Delegation {
+    /// Sets whether the CA key has a passphrase that the member lacks.
+    #[must_use]
+    pub fn with_ca_locked(self, is_ca_locked: bool) -> Self {
+        Self { is_ca_locked, ..self }
+    }
+
     /// Completes a request. Returns it with the key's end, in seconds since 1970.
     ///
     /// # Errors
@@ -89,7 +101,14 @@ impl Delegation {
         self.check_rights(&models, &methods, quota(rate, burst))?;
         if let Some(latest) = latest.filter(|latest| *latest < end) {
             let left = latest.saturating_sub(self.now);
-            return Err(format!("with these methods it must expire within {left} s"));
+            return Err(if self.lacks_passphrase() {
+                format!(
+                    "it must expire with the login, within {left} s, because the CA key has a passphrase that \
+                     `lineside login` was not given"
+                )
+            } else {
+                format!("with these methods it must expire within {left} s")
+            });
         }
         let lifetime = Some(Duration::from_secs(end.saturating_sub(self.now)));
         Ok((ApiKeyOrder { name, models, methods, lifetime, rate, burst }, end))
@@ -112,8 +131,15 @@ impl Delegation {
         Ok(())
     }
 
+    const fn lacks_passphrase(&self) -> bool {
+        self.is_login && self.is_ca_locked && !self.has_passphrase
+    }
+
     fn latest_end(&self, methods: &[String]) -> Option<u64> {
-        if self.is_login && methods.iter().all(|entry| LASTING_METHODS.contains(&entry.as_str())) {
+        if self.is_login
+            && !self.lacks_passphrase()
+            && methods.iter().all(|entry| LASTING_METHODS.contains(&entry.as_str()))
+        {
             return Some(self.now + API_KEY_LIFETIME.as_secs());
         }
         self.own.as_ref()?.expires
@@ -179,7 +205,14 @@ mod tests {
             rate,
             burst: None,
         };
-        Delegation { own: Some(Arc::new(own)), is_login: false, default_quota: None, now: NOW }
+        Delegation {
+            own: Some(Arc::new(own)),
+            is_login: false,
+            has_passphrase: false,
+            is_ca_locked: false,
+            default_quota: None,
+            now: NOW,
+        }
     }
 
     fn asking(methods: &[&str]) -> KeyRequest {
@@ -234,5 +267,11 @@ mod tests {
         assert_eq!(login.order(asking(&["infer", "records"])).unwrap().1, NOW + HOUR);
         let longer = Some(Duration::from_secs(HOUR + 1));
         assert!(login.order(KeyRequest { lifetime: longer, ..asking(&["records"]) }).is_err());
+        let locked = login.with_ca_locked(true);
+        assert_eq!(locked.order(asking(&["infer"])).unwrap().1, NOW + HOUR);
+        let lasting = KeyRequest { lifetime: Some(Duration::from_secs(2 * HOUR)), ..asking(&["infer"]) };
+        assert!(locked.order(lasting).unwrap_err().contains("passphrase"));
+        let trusted = Delegation { has_passphrase: true, ..locked };
+        assert_eq!(trusted.order(asking(&["infer"])).unwrap().1, NOW + 365 * 24 * HOUR);
     }
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Caller, Origin, UNAUTHENTICATED, Who, seconds,
-    sessions::{SESSION_LIFETIME, Sessions},
+    sessions::{Operator, SESSION_LIFETIME, Sessions},
 };
 use crate::{config::Tls, errors::Rejection, shared::Shared};
 
@@ -38,11 +38,14 @@ pub(crate) struct Logins {
     sessions: Mutex<Sessions>,
 }
 
-/// The params of `login.create`.
-#[derive(Debug, Serialize, Deserialize)]
+/// The params of `login.create`. Not `Debug`: the passphrase is a secret.
+#[derive(Serialize, Deserialize)]
 pub struct LoginParams {
     /// Who logs in, for the log and for corrections.
     pub name: String,
+    /// The passphrase of the CA key, with which the session can create keys that outlast it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub passphrase: Option<String>,
 }
 
 /// The result of `login.create`. Not `Debug`: the code is a secret.
@@ -56,6 +59,9 @@ pub struct LoginCode {
     pub http: String,
     /// Where its certificate for HTTPS comes from.
     pub tls: Tls,
+    /// Keys that the session creates end with it, for lack of the CA key's passphrase.
+    #[serde(default)]
+    pub lacks_passphrase: bool,
 }
 
 /// The response of `POST /v1/login`. Not `Debug`: the key is a secret.
@@ -75,6 +81,11 @@ impl Logins {
         self.of_start.get().filter(is_valid).filter(|_| !self.is_start_ended.load(Relaxed)).cloned()
     }
 
+    /// Whether the session with this id was given the passphrase of the CA key.
+    pub(super) fn has_passphrase(&self, id: [u8; 8]) -> bool {
+        self.sessions().has_passphrase(id)
+    }
+
     /// The login with this id, if it is valid now.
     pub(super) fn get(&self, id: [u8; 8], now: u64) -> Option<Arc<ApiKey>> {
         self.of_start(id, now).or_else(|| self.sessions().get(id, now))
@@ -92,11 +103,11 @@ impl Shared {
     }
 
     /// Makes a single-use code for a session at this gateway, which is reached at `http`.
-    pub fn make_login_code(&self, name: String, http: SocketAddr) -> LoginCode {
+    pub fn make_login_code(&self, operator: Operator, http: SocketAddr) -> LoginCode {
         let secret: u128 = rand::random();
-        let expires = self.login.sessions().add_code(secret, name, seconds(self.clock.now()));
+        let expires = self.login.sessions().add_code(secret, operator, seconds(self.clock.now()));
         let code = format!("{CODE_MARK}{secret:032x}");
-        LoginCode { code, expires, http: http.to_string(), tls: self.config().tls }
+        LoginCode { code, expires, http: http.to_string(), tls: self.config().tls, lacks_passphrase: false }
     }
 
     /// Exchanges a code for a session.
@@ -106,16 +117,16 @@ impl Shared {
     pub fn log_in(&self, code: &str, address: IpAddr) -> Result<Session, Rejection> {
         let now = seconds(self.clock.now());
         let secret = code.strip_prefix(CODE_MARK).and_then(|digits| u128::from_str_radix(digits, 16).ok());
-        let Some(name) = secret.and_then(|secret| self.login.sessions().take_code(secret, now)) else {
+        let Some(operator) = secret.and_then(|secret| self.login.sessions().take_code(secret, now)) else {
             self.count_guess(address)?;
             let text = "this login link was used, has expired or is for another machine: `lineside login` \
                         prints a new one";
             return Err(Rejection::new(StatusCode::UNAUTHORIZED, UNAUTHENTICATED, text));
         };
         let expires = now + SESSION_LIFETIME.as_secs();
-        let (key, known) = new_key(name, KeyRole::Operator.methods(), expires);
+        let (key, known) = new_key(operator.name, KeyRole::Operator.methods(), expires);
         tracing::info!(name = known.name, id = %key.id(), from = %address, "an operator logged in");
-        self.login.sessions().begin(known);
+        self.login.sessions().begin(known, operator.has_passphrase);
         Ok(Session { key: key.to_string(), expires })
     }
 

@@ -16,9 +16,18 @@ const CODES_MAX: usize = 16;
 /// Sessions at a time. One more ends the oldest.
 const SESSIONS_MAX: usize = 64;
 
+/// For whom a code was made.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Operator {
+    /// For the log and for corrections.
+    pub name: String,
+    /// `lineside login` was given the passphrase of the CA key.
+    pub has_passphrase: bool,
+}
+
 struct Code {
     secret: u128,
-    name: String,
+    operator: Operator,
     expires: u64,
 }
 
@@ -26,39 +35,44 @@ struct Code {
 #[derive(Default)]
 pub(super) struct Sessions {
     codes: VecDeque<Code>,
-    keys: VecDeque<Arc<ApiKey>>,
+    /// Each with whether its operator has the passphrase.
+    keys: VecDeque<(Arc<ApiKey>, bool)>,
 }
 
 impl Sessions {
-    /// Adds a code for the person of this name, and returns when it expires.
-    pub(super) fn add_code(&mut self, secret: u128, name: String, now: u64) -> u64 {
+    /// Adds a code for an operator, and returns when it expires.
+    pub(super) fn add_code(&mut self, secret: u128, operator: Operator, now: u64) -> u64 {
         let expires = now + CODE_LIFETIME.as_secs();
-        self.codes.push_back(Code { secret, name, expires });
+        self.codes.push_back(Code { secret, operator, expires });
         if self.codes.len() > CODES_MAX {
             self.codes.pop_front();
         }
         expires
     }
 
-    /// Uses up a valid code, and returns its name.
-    pub(super) fn take_code(&mut self, secret: u128, now: u64) -> Option<String> {
+    /// Uses up a valid code, and returns its operator.
+    pub(super) fn take_code(&mut self, secret: u128, now: u64) -> Option<Operator> {
         let at = self.codes.iter().position(|code| code.secret == secret)?;
-        self.codes.remove(at).filter(|code| now < code.expires).map(|code| code.name)
+        self.codes.remove(at).filter(|code| now < code.expires).map(|code| code.operator)
     }
 
-    pub(super) fn begin(&mut self, key: ApiKey) {
-        self.keys.push_back(Arc::new(key));
+    pub(super) fn begin(&mut self, key: ApiKey, has_passphrase: bool) {
+        self.keys.push_back((Arc::new(key), has_passphrase));
         if self.keys.len() > SESSIONS_MAX {
             self.keys.pop_front();
         }
     }
 
     pub(super) fn get(&self, id: [u8; 8], now: u64) -> Option<Arc<ApiKey>> {
-        self.keys.iter().find(|key| *key.id == id && !key.is_over(now)).cloned()
+        self.keys.iter().map(|(key, _)| key).find(|key| *key.id == id && !key.is_over(now)).cloned()
+    }
+
+    pub(super) fn has_passphrase(&self, id: [u8; 8]) -> bool {
+        self.keys.iter().any(|(key, has_passphrase)| *key.id == id && *has_passphrase)
     }
 
     pub(super) fn end(&mut self, id: [u8; 8]) {
-        self.keys.retain(|key| *key.id != id);
+        self.keys.retain(|(key, _)| *key.id != id);
     }
 }
 
@@ -66,13 +80,17 @@ impl Sessions {
 mod tests {
     use super::*;
 
+    fn operator(name: &str) -> Operator {
+        Operator { name: name.to_owned(), has_passphrase: false }
+    }
+
     #[test]
     fn a_code_works_once_and_for_five_minutes() {
         let mut sessions = Sessions::default();
-        sessions.add_code(1, "anna".to_owned(), 100);
-        sessions.add_code(2, "ben".to_owned(), 100);
+        sessions.add_code(1, operator("anna"), 100);
+        sessions.add_code(2, operator("ben"), 100);
         assert_eq!(sessions.take_code(3, 100), None);
-        assert_eq!(sessions.take_code(1, 399).as_deref(), Some("anna"));
+        assert_eq!(sessions.take_code(1, 399), Some(operator("anna")));
         assert_eq!(sessions.take_code(1, 399), None);
         assert_eq!(sessions.take_code(2, 400), None);
     }
@@ -81,17 +99,20 @@ mod tests {
     fn the_oldest_codes_and_sessions_make_room_and_a_session_expires() {
         let mut sessions = Sessions::default();
         for number in 0..=64 {
-            sessions.add_code(number.into(), String::new(), 0);
-            sessions.begin(ApiKey {
-                id: [number; 8].into(),
-                hash: [0; 32].into(),
-                name: String::new(),
-                models: Vec::new(),
-                methods: Vec::new(),
-                expires: Some(10),
-                rate: None,
-                burst: None,
-            });
+            sessions.add_code(number.into(), operator(""), 0);
+            sessions.begin(
+                ApiKey {
+                    id: [number; 8].into(),
+                    hash: [0; 32].into(),
+                    name: String::new(),
+                    models: Vec::new(),
+                    methods: Vec::new(),
+                    expires: Some(10),
+                    rate: None,
+                    burst: None,
+                },
+                false,
+            );
         }
         assert!(sessions.take_code(48, 0).is_none() && sessions.take_code(49, 0).is_some());
         assert!(sessions.get([0; 8], 9).is_none() && sessions.get([1; 8], 9).is_some());

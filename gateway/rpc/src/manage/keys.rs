@@ -62,8 +62,13 @@ pub(super) async fn create(shard: &Shard, caller: &Caller, params: CreateParams)
     };
     let lifetime = expires_in_s.map(Duration::from_secs);
     let request = KeyRequest { name, methods, models, lifetime, rate, burst, local_only };
-    let (order, end) =
-        shard.shared.delegation(caller).order(request).map_err(|why| exceeds("create", &why))?;
+    let is_locked = authority.is_authority_locked().await;
+    let (order, end) = shard
+        .shared
+        .delegation(caller)
+        .with_ca_locked(is_locked)
+        .order(request)
+        .map_err(|why| exceeds("create", &why))?;
     let key = authority.create_key(order.clone(), end, caller.to_string()).await?;
     until_in_force(&shard.shared, key.id(), true).await;
     let (methods, local_only) = split(&order.methods);

@@ -46,7 +46,19 @@ fn handle_and_worker(directory: &std::path::Path) -> (CaHandle, CaWorker, Receiv
     };
     let waiting = WaitingNodes::default();
     let waiting_web = WaitingNodes::default();
-    (CaHandle { jobs, waiting, waiting_web, certificates, lists, problem }, worker, jobs_out)
+    (
+        CaHandle {
+            jobs,
+            waiting,
+            waiting_web,
+            certificates,
+            lists,
+            problem,
+            guard: PassphraseGuard::default(),
+        },
+        worker,
+        jobs_out,
+    )
 }
 
 #[tokio::test]
@@ -175,7 +187,15 @@ async fn a_full_desk_says_busy_at_once_and_a_closed_one_says_so() {
     let waiting = WaitingNodes::default();
     let waiting_web = WaitingNodes::default();
     let problem = Arc::default();
-    let ca = CaHandle { jobs, waiting, waiting_web, certificates: Arc::default(), lists, problem };
+    let ca = CaHandle {
+        jobs,
+        waiting,
+        waiting_web,
+        certificates: Arc::default(),
+        lists,
+        problem,
+        guard: PassphraseGuard::default(),
+    };
     let ask = |n| ca.renew(peer(n), RenewParams { csr: Vec::new().into() });
     let waiting = ask(1);
     assert_eq!(ask(2).await.expect_err("one job fills it").code, FaultCode::Busy);
