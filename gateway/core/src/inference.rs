@@ -24,7 +24,15 @@ mod shared_fields;
 mod task;
 mod tokenize;
 
-use std::{future::poll_fn, sync::Arc, task::Poll, time::Duration};
+use std::{
+    future::poll_fn,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::{Poll, ready},
+    time::Duration,
+};
 
 use lineside_client::{Alarm, CallError, InferCall, InferReply};
 use lineside_wire::{
@@ -335,9 +343,18 @@ impl<'a> Inference<'a> {
 }
 
 /// Runs a call on the cluster's nodes, traces it, and reserves memory for its response.
-pub(crate) async fn infer_on_cluster(
+pub(crate) fn infer_on_cluster(
     gateway: &Gateway,
     call: &InferCall,
+) -> impl Future<Output = Result<Inferred, InferenceError>> {
+    infer_watched(gateway, call, None)
+}
+
+/// The same. At the time in `slow` it sets that flag and wakes its task, which saves the caller a timer of its own.
+async fn infer_watched(
+    gateway: &Gateway,
+    call: &InferCall,
+    mut slow: Option<(Instant, &AtomicBool)>,
 ) -> Result<Inferred, InferenceError> {
     let Gateway { cluster, shared, .. } = gateway;
     // A traced call names its own span. The original stays as it is, for a route's targets.
@@ -350,7 +367,14 @@ pub(crate) async fn infer_on_cluster(
     let mut reply = cluster.infer_borrowed(call);
     let late = |()| Err(CallError::Late { attempts: 0, executed: Executed::Maybe });
     let reply = poll_fn(|cx| match reply.as_mut().poll(cx) {
-        Poll::Pending => alarm.poll(latest, cx).map(late),
+        Poll::Pending => {
+            if let Some((at, is_slow)) = slow {
+                ready!(alarm.poll(at, cx));
+                is_slow.store(true, Relaxed);
+                slow = None;
+            }
+            alarm.poll(latest, cx).map(late)
+        }
         ready @ Poll::Ready(_) => ready,
     });
     match reply.await {

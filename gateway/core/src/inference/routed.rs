@@ -3,17 +3,20 @@
 use std::{
     future::poll_fn,
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     task::Poll,
 };
 
-use lineside_client::{Alarm, InferCall, InferReply};
+use lineside_client::{InferCall, InferReply};
 use lineside_gateway_upstream::config::Reason;
 use lineside_wire::{Fault, FaultCode, InferParams, Parameter, Task, image_check::ImageLimits};
 use tokio::time::Instant;
 
 use super::{
-    Inference, InferenceError, Inferred, infer_on_cluster, note_timeouts,
+    Inference, InferenceError, Inferred, infer_on_cluster, infer_watched, note_timeouts,
     observed::may_predict,
     overdue::{Ending, GuardedCall, stuck_fault},
 };
@@ -77,16 +80,17 @@ impl Inference<'_> {
         });
         let ending = {
             let edge_call = prepared.as_deref().unwrap_or(call);
-            let mut edge = pin!(infer_on_cluster(gateway, edge_call));
             let is_guarded = is_routable && route.targets.iter().any(|target| target.is_for(Reason::Failed));
             // Nearly every call ends within half of its time, and never pays for the guard.
-            let (mut alarm, half) =
-                (Alarm::default(), begun + call.deadline.saturating_duration_since(begun) / 2);
+            let is_slow = AtomicBool::new(false);
+            let slow =
+                is_guarded.then(|| (begun + call.deadline.saturating_duration_since(begun) / 2, &is_slow));
+            let mut edge = pin!(infer_watched(gateway, edge_call, slow));
             let is_suspect = is_guarded && gateway.shared.timeouts.of(&route.model).is_some();
             let early = poll_fn(|cx| match (!is_suspect).then(|| edge.as_mut().poll(cx)) {
-                None => Poll::Ready(None),
-                Some(Poll::Pending) if is_guarded => alarm.poll(half, cx).map(|()| None),
-                Some(poll) => poll.map(Some),
+                Some(Poll::Ready(outcome)) => Poll::Ready(Some(outcome)),
+                Some(Poll::Pending) if !is_slow.load(Relaxed) => Poll::Pending,
+                Some(Poll::Pending) | None => Poll::Ready(None),
             });
             match early.await {
                 Some(outcome) => Ending::Edge(outcome),
