@@ -10,6 +10,9 @@ use super::{image::decode, raster::Raster};
 /// The side of a tile, in pixels.
 const SIDE: usize = 8;
 
+/// Most bytes of a stored pixel.
+const STEP_MAX: usize = 4;
+
 /// Most tiles of an image.
 const TILES_MAX: usize = 1024;
 
@@ -60,10 +63,27 @@ pub(super) fn measure(image: &Raster<'_>) -> Measures {
 
 /// An image that is smaller than a tile repeats its last row and column.
 fn tile(gray: &Raster<'_>, [left, top]: [usize; 2]) -> Tile<SIDE> {
+    let (width, step) = (SIDE.min(gray.width as usize), gray.format.step());
+    // Each row misses the cache. Copied before any is converted, they wait for the memory together.
+    let mut bytes = [0; SIDE * SIDE * STEP_MAX];
+    let bytes = &mut bytes[..SIDE * width * step];
+    for (row, copy) in bytes.chunks_exact_mut(width * step).enumerate() {
+        copy.copy_from_slice(gray.stored((top + row).min(gray.height as usize - 1), left..left + width));
+    }
+    // As one row, so that it is converted in one go.
+    let count = SIDE * width;
+    let copied = Raster {
+        width: count as u32,
+        height: 1,
+        format: gray.format.clone(),
+        bytes: (&*bytes).into(),
+        left: 0,
+        is_bottom_up: false,
+        as_gray: true,
+    };
+    let shades = copied.row(0, 0..count);
     std::array::from_fn(|row| {
-        let row =
-            gray.row((top + row).min(gray.height as usize - 1), left..(left + SIDE).min(gray.width as usize));
-        std::array::from_fn(|column| row[column.min(row.len() - 1)].into())
+        std::array::from_fn(|column| shades[row * width + column.min(width - 1)].into())
     })
 }
 

@@ -72,12 +72,17 @@ impl Raster<'_> {
         matches!(self.format, Format::Colour { is_bgr: true, .. }) && !self.as_gray
     }
 
-    /// Some columns of a row, counted from the top.
-    pub(super) fn row(&self, row: usize, columns: Range<usize>) -> Cow<'_, [u8]> {
+    /// Some columns of a row, counted from the top, as they are stored.
+    pub(super) fn stored(&self, row: usize, columns: Range<usize>) -> &[u8] {
         let height = self.height as usize;
         let start = self.bytes.len() / height * if self.is_bottom_up { height - 1 - row } else { row };
         let step = self.format.step();
-        let stored = &self.bytes[start + self.left * step..][columns.start * step..columns.end * step];
+        &self.bytes[start + self.left * step..][columns.start * step..columns.end * step]
+    }
+
+    /// The same, converted.
+    pub(super) fn row(&self, row: usize, columns: Range<usize>) -> Cow<'_, [u8]> {
+        let stored = self.stored(row, columns);
         let indices = stored.iter().map(|index| usize::from(*index));
         Cow::Owned(match (&self.format, self.as_gray) {
             (Format::Gray, _) | (Format::Colour { .. }, false) => return Cow::Borrowed(stored),
