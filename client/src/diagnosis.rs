@@ -11,17 +11,19 @@ mod wording;
 
 use std::collections::BTreeSet;
 
-use lineside_wire::{MemberRow, MemberState, ModelName, Role, Severity, Standing};
+use lineside_wire::{MemberRow, MemberState, ModelName, NodeId, Role, Severity, Standing};
 use serde::Serialize;
 
 use crate::Roster;
 pub use trust::{CLOCK_APART_MAX, agreed, is_apart};
-pub use wording::{label, name_list};
+pub use wording::{label, name_list, unreachable_at};
 
 /// Subjects of diagnostics, beside those of [`lineside_wire::problem`]. They are label values of metrics, and stay.
 pub mod subject {
     /// A member is suspected or down.
     pub const MACHINE: &str = "machine";
+    /// A member cannot connect to another one that is alive.
+    pub const NETWORK: &str = "network";
     /// A certificate was not renewed.
     pub const CERTIFICATE: &str = "certificate";
     /// A member uses an old trust list.
@@ -50,6 +52,8 @@ pub mod subject {
     pub const RATE_LIMITS: &str = "rate_limits";
     /// Most requests for a model are rejected.
     pub const REQUESTS: &str = "requests";
+    /// The last requests for a model have all timed out.
+    pub const TIMEOUTS: &str = "timeouts";
     /// Nodes serve different versions or contents of a model.
     pub const VERSIONS: &str = "versions";
     /// Jobs wait for a model that no node serves.
@@ -68,6 +72,10 @@ pub mod subject {
     pub const RECORDS: &str = "records";
     /// A NOK share has jumped, or a busy station is silent.
     pub const QUALITY: &str = "quality";
+    /// A file with a password, a key or certificates is empty.
+    pub const SECRETS: &str = "secrets";
+    /// The first attempt to connect to a broker has no result yet. A push waits for it, and nothing else shows it.
+    pub const CONNECTING: &str = "connecting";
 }
 
 /// One problem or warning of a cluster.
@@ -129,10 +137,11 @@ impl Roster {
     #[must_use]
     pub fn diagnostics(&self, intended: IntendedReasons, now: u64) -> Vec<ClusterDiagnostic> {
         let rows = self.rows();
-        let mut found: Vec<_> = rows.iter().filter_map(|row| absence(rows, row)).collect();
+        let own = self.status().answered_by;
+        let mut found: Vec<_> = rows.iter().filter_map(|row| absence(rows, row, own)).collect();
         found.extend(trust::problems(rows, now));
         found.extend(reported(rows));
-        found.extend(trust::clocks(rows, self.status().answered_by));
+        found.extend(trust::clocks(rows, own));
         found.extend(self.models().iter().filter_map(|model| models::unserved(model, intended)));
         found.extend(rows.iter().flat_map(|row| models::replicas(self, row, intended)));
         found.extend(self.ready().err().map(|reason| ClusterDiagnostic::problem(subject::NODES, reason)));
@@ -164,7 +173,7 @@ fn reported(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
             ClusterDiagnostic::problem(about, format!("{}: {message}", label(rows, row))).on(row)
         };
         found.extend(member.problems.iter().map(|(about, message)| named(about, message)));
-        for own in &member.diagnostics {
+        for own in member.diagnostics.iter().filter(|own| own.about != subject::CONNECTING) {
             let diagnostic = if [subject::VERSIONS, subject::STATIONS].contains(&own.about.as_str()) {
                 // It names the nodes that differ, or the station; who noticed it does not matter.
                 ClusterDiagnostic::problem(&own.about, own.message.clone())
@@ -178,7 +187,7 @@ fn reported(rows: &[MemberRow]) -> Vec<ClusterDiagnostic> {
 }
 
 /// Reports a member that is missing. One that left in good order, or was revoked, is not.
-fn absence(rows: &[MemberRow], row: &MemberRow) -> Option<ClusterDiagnostic> {
+fn absence(rows: &[MemberRow], row: &MemberRow, own: NodeId) -> Option<ClusterDiagnostic> {
     let state = match row.state.parse() {
         Ok(Standing::Alive | Standing::Left | Standing::Revoked) => return None,
         Ok(standing @ (Standing::Suspect | Standing::Down)) => {
@@ -186,7 +195,15 @@ fn absence(rows: &[MemberRow], row: &MemberRow) -> Option<ClusterDiagnostic> {
         }
         Err(_) => format!("{:?}, which this release does not know", row.state),
     };
-    let message = format!("{} ({}) is {state}", label(rows, row), row.address);
+    let mut message = format!("{} ({}) is {state}", label(rows, row), row.address);
+    // From here a machine that is off and one behind the wrong address look the same.
+    if let Some(own) = rows.iter().find(|row| row.node == own).filter(|_| !row.tried.is_empty()) {
+        message = format!(
+            "{message}. If it is running, then from {} it {}",
+            label(rows, own),
+            unreachable_at(&row.tried)
+        );
+    }
     Some(ClusterDiagnostic::problem(subject::MACHINE, message).on(row))
 }
 

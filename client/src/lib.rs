@@ -100,6 +100,7 @@ pub use candidate::{Candidate, Served, Serves, Wanted};
 pub use client::{Client, ConnectError, IntoToken, Join, JoinFailure};
 pub use diagnosis::{
     CLOCK_APART_MAX, ClusterDiagnostic, IntendedReasons, agreed, is_apart, label, name_list, subject,
+    unreachable_at,
 };
 pub use element::Element;
 pub use enrol::{EnrolFailure, TokenFate, Tried, TryError, enrol};

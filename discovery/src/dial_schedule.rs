@@ -31,8 +31,8 @@ pub(crate) const DIALS_MAX: usize = 4;
 
 /// Members that hints may name. Anybody on the LAN can send hints.
 pub(crate) const HINTS_MAX: usize = MEMBERS_MAX;
-/// Addresses of one hinted member: a few interfaces, each with IPv4 and IPv6.
-pub(crate) const HINT_ADDRESSES_MAX: usize = 8;
+/// Addresses of one hinted member.
+pub(crate) const HINT_ADDRESSES_MAX: usize = lineside_wire::MEMBER_ADDRESSES_MAX;
 /// Between two dials of one address because of hints; doubles up to [`HINT_SPACING_MAX`].
 const HINT_SPACING: Duration = Duration::from_secs(5);
 const HINT_SPACING_MAX: Duration = Duration::from_secs(60);

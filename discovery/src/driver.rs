@@ -131,7 +131,7 @@ impl Driver {
         let mut schedule = DialSchedule::new(own.node, own.address, StdRng::from_rng(&mut rng));
         schedule.remember(remembered.addresses(), now);
         schedule.seeds(&config.seeds, now);
-        let mdns = config.mdns.map(|mdns| Mdns::start(mdns, config.cluster, own.node, own.address));
+        let mdns = config.mdns.map(|mdns| Mdns::start(mdns, config.cluster, &own));
         let lonely_at = mdns.is_some().then_some(now + LONELY_AFTER);
         let mut gossip = Gossip::new(config.cluster, config.pace, own.clone(), now, rng);
         gossip.expect(remembered.expected(), now);

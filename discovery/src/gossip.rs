@@ -322,10 +322,12 @@ impl Gossip {
         if moved {
             self.doubles.moved(self.own.node, self.own.address, state.address, now);
         }
+        // No digest covers the addresses, since released members would never match it. A new epoch has all fetch the state.
+        let offers_more = state.all_addresses().any(|new| self.own.all_addresses().all(|old| old != new));
         let quiet = MemberState { load: self.own.load, revision: self.own.revision, ..state.clone() };
         self.change = self.change.max(if quiet == self.own { Change::Minor } else { Change::Major });
         self.own = state;
-        if moved {
+        if moved || offers_more {
             self.renew(self.own.address, self.own.epoch.saturating_add(1), now);
         }
         self.roster.set_own(&self.own, Standing::Alive, now);

@@ -5,7 +5,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use lineside_wire::{ClusterId, NodeId};
+use lineside_wire::{ClusterId, MemberState, NodeId};
 use mdns_sd::{
     DaemonEvent, Error, IfKind, IfPredicate, Metrics, Receiver, ResolvedService, ScopedIp, ServiceDaemon,
     ServiceEvent, ServiceInfo,
@@ -48,7 +48,7 @@ pub(crate) enum MdnsEvent {
     Hint { node: NodeId, addresses: Vec<SocketAddr> },
     /// A member's record ended.
     HintGone(NodeId),
-    /// Our own record came back, or another machine's with our id.
+    /// Our own record came back, or another machine's with our id: then with the addresses that are not ours.
     OwnHeard { addresses: Vec<SocketAddr> },
     /// A record of another cluster or version.
     Foreign,
@@ -93,7 +93,8 @@ pub(crate) struct Mdns {
     config: MdnsConfig,
     cluster: ClusterId,
     own: NodeId,
-    address: SocketAddr,
+    /// Never empty, and all with one port.
+    addresses: Vec<SocketAddr>,
     state: State,
     warned: bool,
     networks: Vec<Network>,
@@ -101,12 +102,12 @@ pub(crate) struct Mdns {
 }
 
 impl Mdns {
-    pub(crate) fn start(config: MdnsConfig, cluster: ClusterId, own: NodeId, address: SocketAddr) -> Self {
+    pub(crate) fn start(config: MdnsConfig, cluster: ClusterId, own: &MemberState) -> Self {
         let mut mdns = Self {
             config,
             cluster,
-            own,
-            address,
+            own: own.node,
+            addresses: own.all_addresses().collect(),
             state: State::Left,
             warned: false,
             networks: Vec::new(),
@@ -131,6 +132,8 @@ impl Mdns {
                             return event;
                         }
                     }
+                    // The daemon announces a service only on the interfaces that it knew at its registration.
+                    BrowseResult::NewInterface => self.register(),
                     BrowseResult::Rebrowsed => return MdnsEvent::Rebrowsed,
                     BrowseResult::Failed(error) => self.state = State::Failed(error.to_string()),
                 },
@@ -149,12 +152,15 @@ impl Mdns {
         }
     }
 
-    /// Announces this address from now on.
-    pub(crate) fn announce(&mut self, address: SocketAddr) {
-        if address == self.address {
-            return;
+    /// Announces the addresses of this state from now on.
+    pub(crate) fn announce(&mut self, own: &MemberState) {
+        if own.all_addresses().ne(self.addresses.iter().copied()) {
+            self.addresses = own.all_addresses().collect();
+            self.register();
         }
-        self.address = address;
+    }
+
+    fn register(&mut self) {
         let announced = match &self.state {
             State::Running(running) => self.service().and_then(|service| running.daemon.register(service)),
             State::Failed(_) | State::Paused { .. } | State::Left => Ok(()),
@@ -213,14 +219,14 @@ impl Mdns {
         Ok(Daemon { daemon, events, browse_at, trouble, count_at, counts: None })
     }
 
-    /// Our service: only at the address that the others know from gossip.
+    /// Our service. On each interface the daemon announces only the addresses of that network.
     fn service(&self) -> Result<ServiceInfo, Error> {
         let host = format!("lineside-{}.local.", self.own);
         let properties = hint::properties(self.cluster, self.own);
         let name = self.own.to_string();
-        let ip = self.address.ip();
-        let port = self.address.port();
-        ServiceInfo::new(SERVICE, &name, &host, ip, port, &properties[..])
+        let ips: Vec<_> = self.addresses.iter().map(SocketAddr::ip).collect();
+        let port = self.addresses.first().map_or(0, SocketAddr::port);
+        ServiceInfo::new(SERVICE, &name, &host, &ips[..], port, &properties[..])
     }
 
     fn warn(&mut self, reason: &str) {
@@ -257,7 +263,11 @@ impl Mdns {
         match hint::judge(&announcement, self.cluster, self.own) {
             HintKind::Foreign => MdnsEvent::Foreign,
             HintKind::Invalid => MdnsEvent::Invalid,
-            HintKind::Own => MdnsEvent::OwnHeard { addresses: self.addresses_of(service) },
+            HintKind::Own => {
+                let mut addresses = self.addresses_of(service);
+                addresses.retain(|address| !self.addresses.contains(address));
+                MdnsEvent::OwnHeard { addresses }
+            }
             HintKind::Member(node) => {
                 let addresses = self.addresses_of(service);
                 if addresses.is_empty() { MdnsEvent::Invalid } else { MdnsEvent::Hint { node, addresses } }
@@ -290,6 +300,7 @@ impl Mdns {
 
 enum BrowseResult {
     Event(ServiceEvent),
+    NewInterface,
     Rebrowsed,
     Failed(Error),
 }
@@ -343,6 +354,7 @@ impl Daemon {
                     }
                 },
                 event = trouble => match event {
+                    Ok(DaemonEvent::IpAdd(_)) => return BrowseResult::NewInterface,
                     Ok(event) => tell(&event),
                     Err(_) => self.trouble = None,
                 },

@@ -1,5 +1,7 @@
 //! Gives the verdicts of requests and stations to the quality monitor, and words its warnings as diagnostics.
 
+mod saved;
+
 use std::sync::Arc;
 
 use lineside_client::subject;
@@ -13,8 +15,12 @@ use lineside_wire::{Diagnostic, ModelVersion, Severity, image_check::Cause};
 use serde::Deserialize as _;
 use tokio::time::Instant;
 
+pub(crate) use self::saved::BaselineWriter;
+use crate::config::Config;
+
 /// Counts the predictions of a gateway from now on. Stations count their own, as their PLC was told them.
-pub(crate) fn observe_requests(shared: &Shared) {
+pub(crate) fn observe_requests(shared: &Shared, config: &Config) {
+    saved::restore(&shared.metrics.quality, config);
     shared.observers.add(Arc::new(RequestObserver(shared.metrics.quality.clone())));
 }
 

@@ -232,6 +232,9 @@ impl Shared {
             list.members.push(row_of(*address, member));
         }
         for row in &mut list.members {
+            if let Some(member) = &row.member {
+                self.pool.transport().addresses().learn(member);
+            }
             // Where a member was reached is true from here; what it says of itself may be another network's.
             if let Some((address, _)) = met.get(&row.node) {
                 row.address = *address;

@@ -1,5 +1,7 @@
 //! Names and durations as diagnostics write them.
 
+use std::net::SocketAddr;
+
 use lineside_wire::MemberRow;
 
 /// Most names that one message lists.
@@ -36,4 +38,14 @@ pub(super) fn duration(seconds: u64) -> String {
     let units = [("d", 86_400), ("h", 3_600), ("m", 60)];
     let (unit, length) = units.into_iter().find(|(_, length)| seconds >= 2 * length).unwrap_or(("s", 1));
     format!("{}{unit}", seconds / length)
+}
+
+/// Says at which addresses a member cannot be reached, and what to do. The member's name goes in front.
+#[must_use]
+pub fn unreachable_at(tried: &[SocketAddr]) -> String {
+    let tried: Vec<_> = tried.iter().map(ToString::to_string).collect();
+    format!(
+        "cannot be reached at {}: open that UDP port, or set its member.advertise to an address that can be reached",
+        tried.join(" or ")
+    )
 }

@@ -5,6 +5,8 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use lineside_wire::Limits;
 use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 
+use crate::AddressBook;
+
 /// The protocol's name in the TLS handshake.
 pub const ALPN: &[u8] = b"lineside/1";
 
@@ -65,6 +67,9 @@ pub const MTU_MAX: u16 = 6_500;
 /// asks the peer to try such packets as well: which are tried is settled by the first one, before a peer can say anything.
 pub(crate) const LONG_PACKETS_ID_BYTES: usize = 16;
 
+/// How long a dial of one address runs alone before the member's next address is dialled too, as in RFC 8305.
+pub(crate) const ADDRESS_HEAD_START: Duration = Duration::from_millis(250);
+
 /// How long a connection for large calls, or for tunnels, stays without any.
 const APART_UNUSED_MAX: Duration = Duration::from_secs(60);
 
@@ -85,6 +90,8 @@ pub struct MeshConfig {
     /// Whether calls over 16 KiB have connections of their own, with packets up to [`MTU_MAX`]: where the path takes them, as on
     /// one machine or with jumbo frames, they need half of the time and of the CPU.
     pub large_apart: bool,
+    /// The further addresses of peers. Endpoints of one process share it.
+    pub addresses: AddressBook,
 }
 
 impl MeshConfig {
@@ -104,6 +111,7 @@ impl MeshConfig {
             mtu_max: 1_452,
             unused_max: None,
             large_apart: true,
+            addresses: AddressBook::default(),
         }
     }
 

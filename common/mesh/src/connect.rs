@@ -2,8 +2,10 @@
 
 use std::{net::SocketAddr, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
-use futures_util::FutureExt;
-use lineside_certs::{PeerIdentity, Verdict, peer_identity, server_name_of, server_name_of_any_member};
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use lineside_certs::{
+    PeerIdentity, Refusal, Verdict, peer_identity, server_name_of, server_name_of_any_member,
+};
 use lineside_wire::{Greeting, NodeId, decode_part, method};
 use quinn::Connection;
 use rustls::pki_types::CertificateDer;
@@ -11,7 +13,9 @@ use tokio::time::{Instant, timeout};
 use tracing::{debug, error, info};
 
 use crate::{
-    CallFailure, CloseCode, DialError, Outbound, Refuser, defect,
+    CallFailure, CloseCode, Destination, DialError, Outbound, Refuser,
+    config::ADDRESS_HEAD_START,
+    defect,
     error::close_of,
     greeting,
     mesh::Inner,
@@ -19,8 +23,43 @@ use crate::{
 };
 
 impl Inner {
+    /// Connects with a member at whichever of its addresses responds first. The error is that of the most likely one.
+    pub(crate) async fn connect(self: &Arc<Self>, to: Destination) -> Result<Arc<Peer>, DialError> {
+        let book = &self.around.config.addresses;
+        let candidates = book.candidates(to);
+        let mut waiting = candidates.iter().copied();
+        let mut running = FuturesUnordered::new();
+        let mut first_error = DialError::Closed;
+        loop {
+            if let Some(address) = waiting.next() {
+                running.push(self.connect_at(address, Some(to.node)).map(move |result| (address, result)));
+            }
+            let head_start = if waiting.len() == 0 { Duration::MAX } else { ADDRESS_HEAD_START };
+            match timeout(head_start, running.next()).await {
+                Ok(Some((address, Ok(peer)))) => {
+                    book.reached(Destination { address, ..to });
+                    return Ok(peer);
+                }
+                Ok(Some((address, Err(error)))) if candidates.first() == Some(&address) => {
+                    first_error = error;
+                }
+                Ok(Some((_, Err(_)))) | Err(_) => {}
+                Ok(None) => break,
+            }
+        }
+        match first_error {
+            // The member itself has responded, so its address is right.
+            DialError::Refused {
+                refusal: Refusal::Expired | Refusal::Revoked | Refusal::RetiredAuthority,
+                ..
+            } => {}
+            _ => book.failed(to.node, candidates, Instant::now()),
+        }
+        Err(first_error)
+    }
+
     /// Joins the dial that is running, or begins one. The dial goes on when its callers lose interest.
-    pub(crate) async fn connect(
+    pub(crate) async fn connect_at(
         self: &Arc<Self>,
         address: SocketAddr,
         expect: Option<NodeId>,
@@ -135,6 +174,10 @@ impl Inner {
     fn greeted(&self, peer: &Arc<Peer>, greeting: &Greeting) {
         if !peer.set_greeting(greeting.clone()) {
             return;
+        }
+        if let Some(member) = &greeting.member {
+            let source = peer.connection.side().is_server().then_some(peer.remote);
+            self.around.config.addresses.greeted(member, source);
         }
         self.around.presence.met(&peer.identity, greeting, peer.remote);
         self.table.add(peer);

@@ -24,6 +24,7 @@
 //! Limits and times, each with its reason, are in the `config` module.
 
 mod accept;
+mod address_book;
 mod bytes;
 mod call;
 mod config;
@@ -56,6 +57,7 @@ mod table;
 pub mod testing;
 mod tunnel;
 
+pub use address_book::{AddressBook, FailedDial, PeerAddresses};
 pub use call::{Destination, Outbound, Reply};
 pub use config::{ALPN, GOSSIP_BYTES_MAX, MTU_MAX, MeshConfig, SHARED_STREAM_BYTES_MAX, Timing};
 pub use enrol::{
@@ -63,6 +65,6 @@ pub use enrol::{
 };
 pub use error::{BindError, CallFailure, CloseCode, DialError, Refuser};
 pub use items::{Item, joined_payloads};
-pub use mesh::{ConnectionInfo, Mesh, Met, Presence, Signs};
+pub use mesh::{ConnectionInfo, Mesh, Met, Path, Presence, Signs};
 pub use service::{Cancelled, Incoming, NotSent, Responder, Served, Service};
 pub use tunnel::Tunnel;

@@ -1,7 +1,7 @@
 //! The mesh as its users see it: call a peer by id, wherever its connection stands.
 
 use std::{
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -20,8 +20,8 @@ use tokio_util::{
 use tracing::debug;
 
 use crate::{
-    BindError, CallFailure, CloseCode, Destination, DialError, Enrolment, Item, MeshConfig, Outbound, Reply,
-    Service, Tunnel, accept,
+    AddressBook, BindError, CallFailure, CloseCode, Destination, DialError, Enrolment, Item, MeshConfig,
+    Outbound, Reply, Service, Tunnel, accept,
     bytes::Rooms,
     config::SHARED_STREAM_BYTES_MAX,
     dial::Dials,
@@ -100,6 +100,17 @@ pub struct ConnectionInfo {
     pub mtu: u16,
     /// Packets that were lost.
     pub lost_packets: u64,
+}
+
+/// The two ends of a connection with a member.
+#[derive(Clone, Copy, Debug)]
+pub struct Path {
+    /// The member.
+    pub node: NodeId,
+    /// Its address.
+    pub remote: IpAddr,
+    /// The own address that it dialled; `None` if this process has dialled.
+    pub local: Option<IpAddr>,
 }
 
 /// Signs of life of a peer: numbers that change when it gives one.
@@ -285,7 +296,7 @@ impl Mesh {
     async fn peer(&self, to: Destination) -> Result<Arc<Peer>, CallFailure> {
         match self.0.table.find(to.node) {
             Some(peer) => Ok(peer),
-            None => Box::pin(Inner::connect(&self.0, to.address, Some(to.node)))
+            None => Box::pin(Inner::connect(&self.0, to))
                 .await
                 .map_err(|error| CallFailure::Unreachable { node: to.node, error }),
         }
@@ -300,12 +311,43 @@ impl Mesh {
             Some(node) => self.0.table.find(node),
             None => self.0.table.find_at(address),
         };
-        let peer = match known.filter(|peer| peer.greeting().is_some()) {
-            Some(peer) => peer,
-            None => Inner::connect(&self.0, address, expect).await?,
+        let peer = match (known.filter(|peer| peer.greeting().is_some()), expect) {
+            (Some(peer), _) => peer,
+            (None, Some(node)) => self.0.connect(Destination { node, address }).await?,
+            (None, None) => {
+                let peer = self.0.connect_at(address, None).await?;
+                self.addresses().reached(Destination { node: peer.identity.node, address });
+                peer
+            }
         };
         let greeting = peer.greeting().ok_or(DialError::Closed)?.clone();
         Ok(Met { identity: PeerIdentity::clone(&peer.identity), greeting, address })
+    }
+
+    /// Connects with a member at this very address, unless a connection stands there, and notes whether that works.
+    pub async fn test_address(&self, to: Destination) {
+        let stands = || self.0.table.find_at(to.address).is_some_and(|peer| peer.identity.node == to.node);
+        let is_reached = !self.addresses().is_own(to)
+            && (stands() || self.0.connect_at(to.address, Some(to.node)).await.is_ok());
+        self.addresses().tested(to, is_reached);
+    }
+
+    /// What this endpoint knows of its peers' addresses.
+    #[must_use]
+    pub fn addresses(&self) -> &AddressBook {
+        &self.0.around.config.addresses
+    }
+
+    /// The paths of all open connections with members.
+    #[must_use]
+    pub fn paths(&self) -> Vec<Path> {
+        let members = self.0.table.all().into_iter().filter(|peer| peer.is_open() && peer.is_member());
+        let path = |peer: Arc<Peer>| Path {
+            node: peer.identity.node,
+            remote: peer.remote.ip(),
+            local: peer.connection.local_ip().map(|ip| ip.to_canonical()),
+        };
+        members.map(path).collect()
     }
 
     /// Sends one gossip packet: at most [`crate::GOSSIP_BYTES_MAX`] bytes, lossy, without waiting. Without a
@@ -316,7 +358,7 @@ impl Mesh {
         }
         let inner = Arc::clone(&self.0);
         self.0.tasks.spawn(async move {
-            if let Ok(peer) = Inner::connect(&inner, to.address, Some(to.node)).await {
+            if let Ok(peer) = Inner::connect(&inner, to).await {
                 peer.send_gossip(packet);
             }
         });

@@ -230,10 +230,11 @@ impl Peer {
         self.greeting().is_some_and(|greeting| greeting.member.is_some())
     }
 
-    /// Whether it can be reached at the address that this connection is with: it was dialled there, or tells it.
+    /// Whether it can be reached at the address that this connection is with: it was dialled there, or tells that port.
+    /// The IP address may be any of its interfaces'.
     fn listens(&self) -> bool {
-        let told = || self.greeting()?.member.as_ref().map(|member| member.address);
-        self.connection.side().is_client() || told() == Some(self.remote)
+        let told = || self.greeting()?.member.as_ref().map(|member| member.address.port());
+        self.connection.side().is_client() || told() == Some(self.remote.port())
     }
 
     /// Keeps what the peer said of itself first. False when it has said it before.

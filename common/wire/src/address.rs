@@ -37,6 +37,26 @@ pub(crate) mod optional {
     }
 }
 
+/// The same for a list of addresses.
+pub(crate) mod list {
+    use super::{Cow, Deserialize, Deserializer, Serializer, SocketAddr};
+    use serde::de::Error as _;
+
+    pub(crate) fn serialize<S: Serializer>(
+        addresses: &[SocketAddr],
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(addresses.iter().map(ToString::to_string))
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Vec<SocketAddr>, D::Error> {
+        let texts = Vec::<Cow<'de, str>>::deserialize(deserializer)?;
+        texts.iter().map(|text| text.parse().map_err(D::Error::custom)).collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde::{Deserialize, Serialize};

@@ -389,6 +389,9 @@ pub struct ModelsResult {
     pub models: Vec<ModelInfo>,
 }
 
+/// Most addresses of one member that peers dial: a few interfaces, each with IPv4 and IPv6.
+pub const MEMBER_ADDRESSES_MAX: usize = 8;
+
 /// What a member says of itself, in the greeting and when asked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
@@ -404,6 +407,9 @@ pub struct MemberState {
     /// Where it listens for members (UDP).
     #[serde(with = "crate::address")]
     pub address: SocketAddr,
+    /// Its further addresses, for peers that do not reach the first. A new one comes with a new epoch.
+    #[serde(default, with = "crate::address::list", skip_serializing_if = "Vec::is_empty")]
+    pub addresses: Vec<SocketAddr>,
     /// Where its gateway listens for HTTP, if it has one (TCP).
     #[serde(default, with = "crate::address::optional", skip_serializing_if = "Option::is_none")]
     pub http: Option<SocketAddr>,
@@ -474,6 +480,7 @@ impl MemberState {
             role,
             software: String::new(),
             address,
+            addresses: Vec::new(),
             http: None,
             gateway: false,
             door: false,
@@ -494,6 +501,11 @@ impl MemberState {
             shared: None,
             settings: None,
         }
+    }
+
+    /// Returns the announced address, then the further ones: at most [`MEMBER_ADDRESSES_MAX`].
+    pub fn all_addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        std::iter::once(self.address).chain(self.addresses.iter().copied()).take(MEMBER_ADDRESSES_MAX)
     }
 
     /// The fields that released members do not read, encoded for the gossip digest; `None` if all are empty.
@@ -579,6 +591,9 @@ pub struct MemberRow {
     /// Where another machine with the same node id was heard: a copied disk.
     #[serde(default, with = "crate::address::optional", skip_serializing_if = "Option::is_none")]
     pub double: Option<SocketAddr>,
+    /// The addresses at which the answering member's last attempt to connect to it failed.
+    #[serde(default, with = "crate::address::list", skip_serializing_if = "Vec::is_empty")]
+    pub tried: Vec<SocketAddr>,
 }
 
 impl MemberRow {
@@ -603,6 +618,7 @@ impl MemberRow {
             ejections: BTreeMap::new(),
             clock_ahead_ms: None,
             double: None,
+            tried: Vec::new(),
         }
     }
 }

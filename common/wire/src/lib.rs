@@ -48,8 +48,8 @@ mod usage;
 pub use activity::*;
 pub use calls::{
     CallContext, CancelParams, ClusterStatus, Empty, Greeting, Health, InferParams, InferResult, LoadReport,
-    MemberRow, MemberState, MembersResult, ModelInfo, ModelParams, ModelState, ModelsResult,
-    PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec, method,
+    MEMBER_ADDRESSES_MAX, MemberRow, MemberState, MembersResult, ModelInfo, ModelParams, ModelState,
+    ModelsResult, PROTOCOL_VERSION, Parameter, Parameters, RunReport, TensorHeader, TensorSpec, method,
 };
 pub use copies::*;
 #[doc(hidden)]

@@ -45,7 +45,7 @@ impl Driver {
             Event::Own(state) => {
                 self.schedule.own_address(state.address);
                 if let Some(mdns) = &mut self.mdns {
-                    mdns.announce(state.address);
+                    mdns.announce(&state);
                 }
                 Input::Own(Box::new(state))
             }

@@ -201,7 +201,7 @@ impl Gossip {
 
     fn is_elsewhere(&self, address: SocketAddr, now: Instant) -> bool {
         let address = canonical(address);
-        address != canonical(self.own.address) && !self.doubles.was_ours(address, now)
+        self.own.all_addresses().all(|own| canonical(own) != address) && !self.doubles.was_ours(address, now)
     }
 
     /// A peer proved to have our own id.

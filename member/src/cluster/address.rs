@@ -1,115 +1,92 @@
 //! Where this member can be reached: what the others are told, and what commands on this machine read.
 
+pub(crate) mod choice;
+pub(crate) mod saved;
+pub(crate) mod system;
+
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use if_addrs::IfAddr;
-use lineside_wire::NodeId;
+use lineside_wire::{MEMBER_ADDRESSES_MAX, MemberState, NodeId};
 use serde::{Deserialize, Serialize};
 
+use self::choice::{Choice, Interface, PeerCounts};
 use crate::config::Config;
-
-/// Interfaces of containers, bridges and tunnels: other machines do not reach them.
-const HIDDEN_INTERFACES: [&str; 8] = ["docker", "br-", "veth", "virbr", "tun", "wg", "cni", "lxc"];
 
 /// Addresses that are told to a machine that is to reach this member: it tries them in turn, and a line that a person
 /// carries must not wrap for ever.
 const REACHABLE_MAX: usize = 4;
 
-/// The address that the others are told: as set, else the listening one, else the first usable interface's.
-///
-/// `None` when nothing but this machine itself could reach it.
-pub(crate) fn advertised(set: Option<SocketAddr>, bound: SocketAddr) -> Option<SocketAddr> {
-    if let Some(set) = set {
-        return Some(SocketAddr::new(set.ip(), if set.port() == 0 { bound.port() } else { set.port() }));
-    }
-    if !bound.ip().is_unspecified() {
-        return Some(bound);
-    }
-    best(&usable().iter().collect::<Vec<_>>(), bound.is_ipv6()).map(|ip| SocketAddr::new(ip, bound.port()))
-}
-
 /// The addresses at which other machines reach a member with these settings: the advertised one first, then those of
 /// the other usable interfaces. Loopback only where it listens there alone; none without a network, and none while the
 /// port is not known.
 pub fn reachable(config: &Config) -> Vec<SocketAddr> {
-    reachable_at(config.member.advertise, config.member.listen)
+    let sockets = Sockets { advertise: config.member.advertise, members: config.member.listen, http: None };
+    sockets.reachable(&Choice::default().look(&sockets.interfaces(), &PeerCounts::new()))
 }
 
-/// As [`reachable`], of a socket that is open.
-pub(crate) fn reachable_at(set: Option<SocketAddr>, bound: SocketAddr) -> Vec<SocketAddr> {
-    let interfaces = if bound.ip().is_unspecified() { usable() } else { Vec::new() };
-    in_order(advertised(set, bound), bound, &interfaces)
+/// What a member's sockets are bound to, and the address that its settings name.
+///
+/// `offered` in its methods are the machine's addresses, the best first.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sockets {
+    pub(crate) advertise: Option<SocketAddr>,
+    pub(crate) members: SocketAddr,
+    pub(crate) http: Option<SocketAddr>,
 }
 
-fn in_order(advertised: Option<SocketAddr>, bound: SocketAddr, interfaces: &[IfAddr]) -> Vec<SocketAddr> {
-    let others = interfaces.iter().filter_map(|address| match address {
-        IfAddr::V4(v4) => Some(IpAddr::V4(v4.ip)),
-        // A link-local one is worth nothing without the name of the other machine's interface.
-        IfAddr::V6(v6) if bound.is_ipv6() && !v6.ip.is_unicast_link_local() => Some(IpAddr::V6(v6.ip)),
-        IfAddr::V6(_) => None,
-    });
-    let own = (!bound.ip().is_unspecified()).then_some(bound);
-    let others = others.map(|ip| SocketAddr::new(ip, bound.port()));
-    let mut found: Vec<SocketAddr> = Vec::new();
-    for address in advertised.into_iter().chain(own).chain(others).filter(|address| address.port() != 0) {
-        if found.len() < REACHABLE_MAX && !found.contains(&address) {
-            found.push(address);
+impl Sockets {
+    /// Returns whether the member chooses its address: it is neither set nor bound to.
+    pub(crate) const fn chooses(&self) -> bool {
+        self.advertise.is_none() && self.members.ip().is_unspecified()
+    }
+
+    /// Returns the interfaces to choose from.
+    pub(crate) fn interfaces(&self) -> Vec<Interface> {
+        system::interfaces(self.members.is_ipv6())
+    }
+
+    /// Returns the address to announce; `None` when only this machine could reach it.
+    pub(crate) fn announced(&self, offered: &[IpAddr]) -> Option<SocketAddr> {
+        let Some(set) = self.advertise else { return self.listening(offered).into_iter().next() };
+        Some(SocketAddr::new(set.ip(), if set.port() == 0 { self.members.port() } else { set.port() }))
+    }
+
+    /// Writes the addresses into a member's state.
+    pub(crate) fn describe(&self, state: &mut MemberState, offered: &[IpAddr]) {
+        state.address = self.announced(offered).unwrap_or_else(|| dialable(self.members));
+        // An address that is set is the operator's choice of network.
+        let further = self.listening(offered).into_iter().take(MEMBER_ADDRESSES_MAX).skip(1);
+        state.addresses = further.filter(|_| self.chooses()).collect();
+        state.http = self.http.map(|bound| {
+            // Clients are told the address that members are, unless those only meet on this machine.
+            let ips = std::iter::once(state.address.ip()).filter(|ip| !ip.is_loopback());
+            let mut ips = ips.chain(offered.iter().copied()).filter(|ip| ip.is_ipv4() || bound.is_ipv6());
+            match ips.next().filter(|_| bound.ip().is_unspecified()) {
+                Some(ip) => SocketAddr::new(ip, bound.port()),
+                None => dialable(bound),
+            }
+        });
+    }
+
+    /// Returns the addresses for a join token, each once.
+    pub(crate) fn reachable(&self, offered: &[IpAddr]) -> Vec<SocketAddr> {
+        let announced = self.announced(offered);
+        let others = self.listening(offered).into_iter().filter(|address| Some(*address) != announced);
+        announced
+            .into_iter()
+            .chain(others)
+            .filter(|address| address.port() != 0)
+            .take(REACHABLE_MAX)
+            .collect()
+    }
+
+    fn listening(&self, offered: &[IpAddr]) -> Vec<SocketAddr> {
+        if self.members.ip().is_unspecified() {
+            offered.iter().map(|ip| SocketAddr::new(*ip, self.members.port())).collect()
+        } else {
+            vec![self.members]
         }
     }
-    found
-}
-
-/// The address that the others are to be told from now on, when the machine no longer has the one that they were told, or
-/// had none to tell. `None` while that one holds: what is set, or is bound to, always does.
-pub(crate) fn moved(
-    told: Option<SocketAddr>,
-    set: Option<SocketAddr>,
-    bound: SocketAddr,
-) -> Option<SocketAddr> {
-    if set.is_some() || !bound.ip().is_unspecified() {
-        return None;
-    }
-    moved_among(told, bound, &usable())
-}
-
-fn moved_among(told: Option<SocketAddr>, bound: SocketAddr, interfaces: &[IfAddr]) -> Option<SocketAddr> {
-    if interfaces.iter().any(|address| told.is_some_and(|told| address.ip() == told.ip())) {
-        return None;
-    }
-    // Without any network there is nothing better to tell than what was.
-    let best = best(&interfaces.iter().collect::<Vec<_>>(), bound.is_ipv6())?;
-    Some(SocketAddr::new(best, bound.port()))
-}
-
-/// The addresses of the interfaces that other machines may reach, in the system's order.
-fn usable() -> Vec<IfAddr> {
-    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-    let usable = interfaces
-        .into_iter()
-        .filter(|interface| !interface.is_loopback())
-        .filter(|interface| !HIDDEN_INTERFACES.iter().any(|prefix| interface.name.starts_with(prefix)));
-    usable.map(|interface| interface.addr).collect()
-}
-
-/// IPv4 first: it needs no scope, and every network has it. IPv6 only where the socket takes it.
-fn best(addresses: &[&IfAddr], with_v6: bool) -> Option<IpAddr> {
-    let v4 = addresses.iter().find_map(|address| match address {
-        IfAddr::V4(v4) if !v4.ip.is_link_local() => Some(IpAddr::V4(v4.ip)),
-        IfAddr::V4(_) | IfAddr::V6(_) => None,
-    });
-    let v6 = || {
-        addresses.iter().find_map(|address| match address {
-            IfAddr::V6(v6) if with_v6 && !v6.ip.is_unicast_link_local() => Some(IpAddr::V6(v6.ip)),
-            IfAddr::V4(_) | IfAddr::V6(_) => None,
-        })
-    };
-    let link_local = || {
-        addresses.iter().find_map(|address| match address {
-            IfAddr::V4(v4) => Some(IpAddr::V4(v4.ip)),
-            IfAddr::V6(_) => None,
-        })
-    };
-    v4.or_else(v6).or_else(link_local)
 }
 
 /// The same address as a program on this machine dials it.
@@ -150,17 +127,17 @@ impl AddressFile {
     pub(crate) fn new(
         config: &Config,
         node: NodeId,
-        members: SocketAddr,
-        http: Option<SocketAddr>,
+        sockets: Sockets,
         grpc: Option<SocketAddr>,
+        reachable: Vec<SocketAddr>,
     ) -> Self {
         Self {
             pid: std::process::id(),
             node,
-            members: dialable(members),
-            http: http.map(dialable),
+            members: dialable(sockets.members),
+            http: sockets.http.map(dialable),
             grpc: grpc.map(dialable),
-            reachable: reachable_at(config.member.advertise, members),
+            reachable,
             // JSON cannot hold a path that is not UTF-8.
             models: std::path::absolute(config.models_dir()).ok().filter(|path| path.to_str().is_some()),
         }
@@ -169,66 +146,60 @@ impl AddressFile {
 
 #[cfg(test)]
 mod tests {
+    use lineside_wire::Role;
+
     use super::*;
+
+    const OFFERED: [IpAddr; 2] =
+        [IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7)), IpAddr::V4(Ipv4Addr::new(192, 168, 1, 7))];
 
     fn address(text: &str) -> SocketAddr {
         text.parse().expect("an address")
     }
 
-    #[test]
-    fn what_is_set_wins_and_takes_the_real_port_when_it_has_none() {
-        let bound = address("0.0.0.0:50123");
-        assert_eq!(advertised(Some(address("10.0.0.7:7443")), bound), Some(address("10.0.0.7:7443")));
-        assert_eq!(advertised(Some(address("10.0.0.7:0")), bound), Some(address("10.0.0.7:50123")));
-        assert_eq!(advertised(None, address("127.0.0.1:50123")), Some(address("127.0.0.1:50123")));
+    fn sockets(advertise: Option<&str>, members: &str, http: &str) -> Sockets {
+        Sockets { advertise: advertise.map(address), members: address(members), http: Some(address(http)) }
+    }
+
+    /// The addresses for members, then that for HTTP.
+    fn told(sockets: Sockets, offered: &[IpAddr]) -> Vec<String> {
+        let mut state = MemberState::new(NodeId::from_bytes([1; 16]), Role::Node, sockets.members);
+        sockets.describe(&mut state, offered);
+        state.all_addresses().chain(state.http).map(|address| address.to_string()).collect()
     }
 
     #[test]
-    fn other_machines_are_told_the_advertised_address_first_and_each_address_once() {
-        let v4 = |ip: [u8; 4]| {
-            let ip = ip.into();
-            let netmask = [255, 255, 255, 0].into();
-            IfAddr::V4(if_addrs::Ifv4Addr { ip, netmask, prefixlen: 24, broadcast: None })
-        };
-        let interfaces = [v4([10, 0, 0, 7]), v4([192, 168, 1, 7])];
-        let bound = address("0.0.0.0:7443");
-        let set = Some(address("192.168.1.7:7443"));
-        let told = in_order(set, bound, &interfaces);
-        assert_eq!(told, [address("192.168.1.7:7443"), address("10.0.0.7:7443")]);
-        let many: Vec<_> = (1..=9).map(|last| v4([10, 0, 1, last])).collect();
-        assert_eq!(in_order(None, bound, &many).len(), REACHABLE_MAX);
+    fn members_are_offered_every_address_and_clients_the_announced_one() {
+        let any = sockets(None, "0.0.0.0:7443", "0.0.0.0:8080");
+        assert_eq!(told(any, &OFFERED), ["10.0.0.7:7443", "192.168.1.7:7443", "10.0.0.7:8080"]);
+        assert_eq!(told(any, &[]), ["127.0.0.1:7443", "127.0.0.1:8080"], "a machine without a network");
     }
 
     #[test]
-    fn a_machine_moves_when_the_address_that_was_told_is_no_longer_its_own() {
-        let v4 = |ip: [u8; 4]| {
-            let ip = ip.into();
-            let netmask = [255, 255, 255, 0].into();
-            IfAddr::V4(if_addrs::Ifv4Addr { ip, netmask, prefixlen: 24, broadcast: None })
-        };
-        let told = address("10.0.0.7:7443");
-        let bound = address("0.0.0.0:7443");
-        let moved = |interfaces: &[IfAddr]| moved_among(Some(told), bound, interfaces);
-        assert_eq!(moved(&[v4([10, 0, 0, 9])]), Some(address("10.0.0.9:7443")));
-        assert_eq!(moved(&[v4([192, 168, 1, 7]), v4([10, 0, 0, 7])]), None, "it still has it");
-        assert_eq!(moved(&[]), None, "without a network there is nothing better to tell");
-        let first = moved_among(None, bound, &[v4([10, 0, 0, 9])]);
-        assert_eq!(first, Some(address("10.0.0.9:7443")), "a network that came up after the start");
+    fn an_address_that_is_set_or_bound_to_wins_for_members_and_clients() {
+        let set = sockets(Some("192.0.2.7:0"), "0.0.0.0:50123", "0.0.0.0:8080");
+        assert_eq!(told(set, &OFFERED), ["192.0.2.7:50123", "192.0.2.7:8080"]);
+        let bound = sockets(None, "192.168.1.7:7443", "0.0.0.0:8080");
+        assert_eq!(told(bound, &OFFERED), ["192.168.1.7:7443", "192.168.1.7:8080"]);
+        let local_members = sockets(None, "127.0.0.1:7443", "0.0.0.0:8080");
+        assert_eq!(told(local_members, &OFFERED), ["127.0.0.1:7443", "10.0.0.7:8080"]);
+        let local_http = sockets(Some("[fd00::7]:7443"), "[::]:7443", "127.0.0.1:8080");
+        assert_eq!(told(local_http, &OFFERED), ["[fd00::7]:7443", "127.0.0.1:8080"]);
     }
 
     #[test]
-    fn an_address_that_is_set_or_bound_to_stays_wherever_the_machine_goes() {
-        let gone = address("192.0.2.7:7443");
-        let any = address("0.0.0.0:7443");
-        assert_eq!(moved(Some(gone), Some(gone), any), None);
-        assert_eq!(moved(Some(gone), None, gone), None);
+    fn a_token_has_the_advertised_address_first_and_each_address_once() {
+        let set = sockets(Some("192.168.1.7:7443"), "0.0.0.0:7443", "0.0.0.0:8080");
+        assert_eq!(set.reachable(&OFFERED), [address("192.168.1.7:7443"), address("10.0.0.7:7443")]);
+        let many: Vec<IpAddr> = (1..=9).map(|last| [10, 0, 1, last].into()).collect();
+        assert_eq!(set.reachable(&many).len(), REACHABLE_MAX);
     }
 
     #[test]
     fn a_member_on_loopback_is_reached_there_and_one_without_a_port_nowhere() {
-        let bound = address("127.0.0.1:50123");
-        assert_eq!(reachable_at(None, bound), [bound]);
-        assert_eq!(reachable_at(None, address("127.0.0.1:0")), []);
+        let reachable = |members| sockets(None, members, "0.0.0.0:8080").reachable(&OFFERED);
+        assert_eq!(reachable("127.0.0.1:50123"), [address("127.0.0.1:50123")]);
+        assert_eq!(reachable("127.0.0.1:0"), []);
     }
 
     #[test]

@@ -5,6 +5,8 @@
 //! request counters ──┴─► rejections ────┼─► diagnostics ─► gossip ─► Roster::diagnostics ─► status, web UI, metrics
 //! job store, webhooks ─► waiting_jobs ──┤
 //! folders, brokers ────► brokers ───────┤
+//! clock, secret files ► machine ────────┤
+//! failed dials ────────► network ───────┤
 //! upstreams and routes ► upstreams ─────┤
 //! verdicts ────────────► quality ───────┘
 //! ```
@@ -12,6 +14,8 @@
 //! This file is the driver; the modules are pure.
 
 pub(super) mod brokers;
+mod machine;
+mod network;
 mod rejections;
 mod survey;
 mod upstreams;
@@ -20,10 +24,13 @@ mod waiting_jobs;
 
 use std::{sync::Arc, time::Duration};
 
+use lineside_certs::Clock;
 use lineside_client::subject;
 use lineside_discovery::Discovery;
+use lineside_disk::{FileWorker, secret};
 use lineside_gateway::{Services, upstream_report::UpstreamReport};
-use lineside_wire::{Diagnostic, Severity, problem};
+use lineside_mesh::AddressBook;
+use lineside_wire::{Diagnostic, ModelName, Severity, problem};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -31,6 +38,7 @@ use tokio::{
 
 use super::{local_member::LocalMember, state::ClusterState};
 use crate::{config::Config, quality};
+use network::Unreachable;
 use rejections::Rejections;
 use survey::Survey;
 use versions::Differences;
@@ -45,11 +53,16 @@ const JOBS_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval of the checks of upstreams. They send nothing, but each change of a message is gossiped.
 const UPSTREAMS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Interval of the checks of this machine, which read files.
+const MACHINE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The parts of a member that the checks read and report to.
 pub(crate) struct HealthMonitor {
     pub(crate) local: Arc<LocalMember>,
     pub(crate) discovery: Discovery,
     pub(crate) cluster_state: Arc<ClusterState>,
+    pub(crate) addresses: AddressBook,
+    pub(crate) clock: Clock,
     /// The gateway, where there is one.
     pub(crate) gateway: Option<Arc<Services>>,
     /// Reads the state of the gateway's upstreams and routes.
@@ -62,13 +75,20 @@ impl HealthMonitor {
     /// Keeps this member's diagnostics up to date, until it is aborted.
     pub(crate) async fn run(self) -> &'static str {
         // Separate loops: a job store whose disk hangs must not stop the checks of models.
-        tokio::join!(self.check_models(), self.check_jobs(), self.check_upstreams(), self.check_quality());
+        tokio::join!(
+            self.check_members(),
+            self.check_jobs(),
+            self.check_upstreams(),
+            self.check_quality(),
+            self.check_machine()
+        );
         "the health monitor"
     }
 
-    async fn check_models(&self) {
+    async fn check_members(&self) {
         let mut differences = Differences::default();
         let mut rejections = Rejections::default();
+        let mut unreachable = Unreachable::default();
         let mut roster = self.cluster_state.roster();
         let mut survey = Survey::of(roster.rows());
         loop {
@@ -80,11 +100,20 @@ impl HealthMonitor {
             }
             let now = Instant::now();
             self.publish(subject::VERSIONS, differences.check(&survey, now));
+            let last_dial = |node| self.addresses.failure(node);
+            self.publish(subject::NETWORK, unreachable.check(roster.rows(), last_dial, now));
             if let Some(gateway) = &self.gateway {
                 self.publish(
                     subject::REQUESTS,
                     rejections.check(gateway.shared.request_counts(), &survey, now),
                 );
+                let hung = gateway
+                    .shared
+                    .timeouts
+                    .hung(now)
+                    .into_iter()
+                    .filter(|model| survey.0.contains_key(model));
+                self.publish(subject::TIMEOUTS, hung.map(hung_model).collect());
             }
         }
     }
@@ -123,11 +152,28 @@ impl HealthMonitor {
 
     async fn check_quality(&self) {
         let Some(gateway) = &self.gateway else { return };
+        let mut writer = quality::BaselineWriter::new(&self.settings.borrow());
         loop {
             let config = Arc::clone(&self.settings.borrow());
             let warnings = gateway.shared.metrics.quality.check(&config.quality, Instant::now());
             self.publish(subject::QUALITY, warnings.iter().map(quality::diagnostic).collect());
+            writer.save(&gateway.shared.metrics.quality, &warnings).await;
             sleep(MODELS_INTERVAL).await;
+        }
+    }
+
+    async fn check_machine(&self) {
+        let worker = FileWorker::default();
+        loop {
+            self.publish(subject::CLOCK, Vec::from_iter(machine::clock(self.clock.behind())));
+            let mut files = self.settings.borrow().files();
+            if !files.is_empty() {
+                let empty = worker
+                    .run(move || Ok(files.into_iter().filter(|file| secret::is_empty(&file.path)).collect()));
+                files = empty.await.unwrap_or_default();
+            }
+            self.publish(subject::SECRETS, files.iter().map(machine::empty_file).collect());
+            sleep(MACHINE_INTERVAL).await;
         }
     }
 
@@ -142,5 +188,18 @@ impl HealthMonitor {
         if let Some(state) = self.local.set_diagnostics(about, diagnostics) {
             self.discovery.own(state);
         }
+    }
+}
+
+fn hung_model(model: ModelName) -> Diagnostic {
+    let message = format!(
+        "the last requests for {model} have all timed out on its nodes: the model hangs, or is slower than its callers' \
+         timeouts. Check its nodes with `lineside models`, and roll back a new version"
+    );
+    Diagnostic {
+        severity: Severity::Problem,
+        about: subject::TIMEOUTS.to_owned(),
+        model: Some(model),
+        message,
     }
 }

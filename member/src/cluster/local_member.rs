@@ -12,7 +12,7 @@ use lineside_wire::{
     REQUEST_LIST_BYTES_MAX, problem, shorten_models,
 };
 
-use super::clock_skew;
+use super::{clock_skew, health::brokers};
 use crate::{
     Roles,
     authority::trust_agent,
@@ -46,6 +46,7 @@ pub(crate) fn initial_state(
         cordoned: roles.node && is_cordoned(&state_directory(config)),
         weight: u16::try_from(config.node.weight.get()).unwrap_or(u16::MAX),
         labels: config.member.labels_by_name(),
+        diagnostics: Vec::from_iter(brokers::connecting(&config.brokers, &[]).filter(|_| roles.gateway)),
         ..MemberState::new(identity.node(), identity.role(), config.member.listen)
     };
     trust_agent::describe(&mut state, identity, authority);

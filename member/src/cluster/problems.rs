@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use lineside_brokers::{BrokerConfig, BrokerStatus};
+use lineside_client::subject;
 use lineside_discovery::Discovery;
 use lineside_gateway::Services;
 use lineside_node::Node;
@@ -23,6 +25,8 @@ pub(crate) struct Problems {
     pub(crate) sharing: SharingProblem,
     /// The gateway, where there is one.
     pub(crate) gateway: Option<Arc<Services>>,
+    /// The brokers that the gateway was started with.
+    pub(crate) brokers: Vec<BrokerConfig>,
     /// What keeps copies of jobs here, if the settings say so.
     pub(crate) engine: Arc<LocalServer>,
 }
@@ -31,14 +35,23 @@ impl Problems {
     /// Tells what is wrong, and when it no longer is, until it is aborted.
     pub(crate) async fn tell(self, local: Arc<LocalMember>, discovery: Discovery) -> &'static str {
         loop {
-            if let Some(state) = local.change(|state| state.problems = self.now()) {
+            let statuses =
+                self.gateway.as_ref().and_then(|gateway| Some(gateway.jobs()?.brokers())).unwrap_or_default();
+            // In one change: a push takes a member that says neither for well.
+            let changed = local.change(|state| {
+                state.problems = self.now(&statuses);
+                state.diagnostics.retain(|diagnostic| diagnostic.about != subject::CONNECTING);
+                state.diagnostics.extend(brokers::connecting(&self.brokers, &statuses));
+                state.diagnostics.sort();
+            });
+            if let Some(state) = changed {
                 discovery.own(state);
             }
             sleep(LOOK_EVERY).await;
         }
     }
 
-    fn now(&self) -> BTreeMap<String, String> {
+    fn now(&self, statuses: &[BrokerStatus]) -> BTreeMap<String, String> {
         let authority = self.authority.clone().or_else(|| self.ca.as_ref()?.problem());
         let models = self.node.as_ref().and_then(Node::repository_gone).map(|reason| {
             format!(
@@ -51,7 +64,7 @@ impl Problems {
             (problem::AUTHORITY, authority),
             (problem::MODELS, models),
             (problem::COPIES, copies),
-            (problem::BROKERS, self.brokers()),
+            (problem::BROKERS, brokers::first_problem(statuses)),
             (problem::JOBS, self.engine.problem(Instant::now()).or_else(|| self.jobs())),
         ];
         named.into_iter().filter_map(|(about, problem)| Some((about.to_owned(), problem?))).collect()
@@ -61,9 +74,5 @@ impl Problems {
     fn jobs(&self) -> Option<String> {
         let problem = self.gateway.as_ref()?.jobs()?.engine()?.problem?;
         Some(format!("job replication: {problem}"))
-    }
-
-    fn brokers(&self) -> Option<String> {
-        brokers::first_problem(&self.gateway.as_ref()?.jobs()?.brokers())
     }
 }

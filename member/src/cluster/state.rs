@@ -17,6 +17,7 @@ use lineside_certs::Credentials;
 use lineside_client::{Balancer, PeerStatistics, Roster};
 use lineside_discovery::{ClusterView, Counters, Discovery, Member};
 use lineside_gateway::MembershipReport;
+use lineside_mesh::{AddressBook, Destination, Mesh};
 use lineside_wire::{ANSWER_LIST_BYTES_MAX, MemberRow, MembersResult, NodeId, Standing, shorten_members};
 use tokio::{
     sync::watch,
@@ -55,6 +56,8 @@ pub(crate) struct ClusterContext {
     pub(crate) revoked: Box<dyn Fn(NodeId) -> bool + Send + Sync>,
     /// Whose counters the metrics show.
     pub(crate) discovery: Option<Discovery>,
+    /// Where members are reached, and where not.
+    pub(crate) addresses: AddressBook,
     /// Whether there is somebody to be found.
     pub(crate) looks: bool,
 }
@@ -65,11 +68,13 @@ impl ClusterContext {
         skews: &Arc<ClockSkews>,
         credentials: &Credentials,
         discovery: &Discovery,
+        mesh: &Mesh,
         looks: bool,
     ) -> Self {
         let credentials = credentials.clone();
         let revoked = Box::new(move |node: NodeId| credentials.identity().trust().has_revoked(node));
-        Self { skews: Arc::clone(skews), revoked, discovery: Some(discovery.clone()), looks }
+        let addresses = mesh.addresses().clone();
+        Self { skews: Arc::clone(skews), revoked, discovery: Some(discovery.clone()), addresses, looks }
     }
 }
 
@@ -297,10 +302,12 @@ fn row(member: &Member, own: NodeId, context: &ClusterContext, now: Instant) -> 
         state
     });
     let seen = if member.node == own { std::time::Duration::ZERO } else { now - member.seen };
+    let announced = Destination { node: member.node, address: member.address };
     MemberRow {
         node: member.node,
         name: state.as_ref().map(|state| state.name.clone()).unwrap_or_default(),
-        address: member.address,
+        // Commands and clients dial this address, and those of earlier releases no other.
+        address: context.addresses.detour(announced).unwrap_or(member.address),
         state: standing(member, context).as_str().to_owned(),
         role: state.as_ref().map(|state| state.role),
         member: state,
@@ -311,6 +318,7 @@ fn row(member: &Member, own: NodeId, context: &ClusterContext, now: Instant) -> 
         failures: 0,
         clock_ahead_ms: context.skews.of(member.node),
         double: member.double,
+        tried: context.addresses.failure(member.node).map(|dial| dial.tried).unwrap_or_default(),
         ..MemberRow::new(member.node, member.address, member.standing)
     }
 }
@@ -355,7 +363,7 @@ mod tests {
 
     fn context(skews: Arc<ClockSkews>, revoked: Option<NodeId>) -> ClusterContext {
         let revoked = Box::new(move |node| Some(node) == revoked);
-        ClusterContext { skews, revoked, discovery: None, looks: false }
+        ClusterContext { skews, revoked, discovery: None, addresses: AddressBook::default(), looks: false }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::{
 use lineside_certs::Credentials;
 use lineside_client::{Balancer, Budget, Pool};
 use lineside_gateway::{GatewayError, GatewayRpc, GatewayServer, LogControl, Services, Shared};
-use lineside_mesh::{BindError, Mesh, MeshConfig};
+use lineside_mesh::{AddressBook, BindError, Mesh, MeshConfig};
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -56,6 +56,7 @@ impl BoundGateway {
 pub(crate) struct ShardParts {
     pub(crate) credentials: Credentials,
     pub(crate) presence: Arc<MemberPresence>,
+    pub(crate) addresses: AddressBook,
     pub(crate) service: Arc<MemberService>,
     pub(crate) metrics: Arc<TrustMetrics>,
     /// By which nodes are chosen, and calls tried again.
@@ -102,7 +103,8 @@ const UNUSED_MAX: Duration = Duration::from_secs(60);
 
 /// A mesh that calls nodes, on the runtime of who makes it.
 fn calling_mesh(parts: &ShardParts) -> Result<Mesh, BindError> {
-    let config = MeshConfig { unused_max: Some(UNUSED_MAX), ..MeshConfig::dialling() };
+    let addresses = parts.addresses.clone();
+    let config = MeshConfig { unused_max: Some(UNUSED_MAX), addresses, ..MeshConfig::dialling() };
     Mesh::bind(config, parts.credentials.clone(), parts.presence.clone(), parts.service.clone())
 }
 
@@ -148,7 +150,7 @@ pub(crate) fn bind_gateway(
     };
     let tls = web.as_ref().map(|web| Arc::clone(&web.tls));
     let services = Services::new(Shared::with(settings::gateway_config(config, roles.node), tls, clock));
-    crate::quality::observe_requests(&services.shared);
+    crate::quality::observe_requests(&services.shared, config);
     let server =
         GatewayServer::bind_shared(Arc::clone(&services), cluster).map_err(|error| not_serving(&error))?;
     Ok(BoundGateway { services, server, balancer, web, policy, budget, log, data_dir, calls })

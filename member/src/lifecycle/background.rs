@@ -1,6 +1,6 @@
 //! What runs beside the calls of a member. None of it ends by itself: an end is a defect, and ends the member.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 use lineside_node::Node;
 use lineside_trust::{Agent, LocalAuthority, Refusals};
@@ -16,8 +16,13 @@ use crate::{
         trust_metrics::TrustMetrics,
     },
     cluster::{
-        address::AddressFile, address_watch::AddressWatch, announcements, clock_check,
-        clock_skew::ClockSkews, health::HealthMonitor, isolated_models, problems::Problems,
+        address::{AddressFile, Sockets},
+        address_watch::{AddressWatch, OwnAddresses},
+        announcements, clock_check,
+        clock_skew::ClockSkews,
+        health::HealthMonitor,
+        isolated_models,
+        problems::Problems,
     },
     config::Config,
     engine::Engine,
@@ -150,15 +155,9 @@ impl RunningMember {
         });
     }
 
-    /// Tells people and programs how this member is: its problems, its address, and keep-alives to systemd.
+    /// Tells people and programs how this member is: its problems, and keep-alives to systemd.
     /// `authority` is why an authority that is here could not be read, `sharing` what is wrong with copied models.
-    pub(super) fn report(
-        &mut self,
-        config: &Config,
-        (authority, sharing): (Option<String>, SharingProblem),
-        http: Option<SocketAddr>,
-        published: AddressFile,
-    ) {
+    pub(super) fn report(&mut self, authority: Option<String>, sharing: SharingProblem) {
         let ca = self.service.ca.clone();
         let engine = Arc::clone(&self.service.engine);
         let problems = Problems {
@@ -167,6 +166,11 @@ impl RunningMember {
             node: self.node.clone(),
             sharing,
             gateway: self.services.clone(),
+            brokers: if self.services.is_some() {
+                self.settings.borrow().brokers.clone()
+            } else {
+                Vec::new()
+            },
             engine,
         };
         self.background.spawn(problems.tell(Arc::clone(&self.local), self.discovery.clone()));
@@ -175,6 +179,8 @@ impl RunningMember {
             local: Arc::clone(&self.local),
             discovery: self.discovery.clone(),
             cluster_state: Arc::clone(&self.cluster_state),
+            addresses: self.mesh.addresses().clone(),
+            clock: self.service.credentials.clock().clone(),
             gateway: self.services.clone(),
             settings: self.settings.clone(),
             upstreams: Box::new(move || {
@@ -182,16 +188,6 @@ impl RunningMember {
             }),
         };
         self.background.spawn(monitor.run());
-        let watch = AddressWatch {
-            advertise: config.member.advertise,
-            http,
-            local: Arc::clone(&self.local),
-            mesh: self.mesh.clone(),
-            discovery: self.discovery.clone(),
-            data_dir: Arc::downgrade(&self.data_dir),
-            published,
-        };
-        self.background.spawn(watch.follow());
         let watchdog = Watchdog {
             systemd: Arc::clone(&self.systemd),
             local: Arc::clone(&self.local),
@@ -199,6 +195,20 @@ impl RunningMember {
             cluster_state: Arc::clone(&self.cluster_state),
         };
         self.background.spawn(watchdog.run());
+    }
+
+    /// Follows the machine's addresses. `published` is what the commands on this machine were told.
+    pub(super) fn follow_addresses(&mut self, own: OwnAddresses, sockets: Sockets, published: AddressFile) {
+        let watch = AddressWatch {
+            own,
+            sockets,
+            local: Arc::clone(&self.local),
+            mesh: self.mesh.clone(),
+            discovery: self.discovery.clone(),
+            data_dir: Arc::downgrade(&self.data_dir),
+            published,
+        };
+        self.background.spawn(watch.follow());
     }
 
     /// Carries out what operators tell this member while it runs: by a call, or by SIGHUP.

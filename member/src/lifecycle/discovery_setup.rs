@@ -17,7 +17,7 @@ use crate::{
     error::{FailureKind, MemberError, OrFail as _},
 };
 
-/// Reads what is known from the last run, and counts this start. `seeds` are dialled beside those of the settings.
+/// Reads what is known from the last run, and counts this start.
 pub(super) fn open(
     config: &Config,
     identity: &Identity,
@@ -29,7 +29,7 @@ pub(super) fn open(
     let discovery = DiscoveryConfig {
         cluster: identity.cluster(),
         pace: config.member.pace(),
-        seeds: config.member.seeds.iter().copied().chain(seeds).collect(),
+        seeds,
         mdns: config.member.mdns.then_some(mdns),
         state_dir,
     };

@@ -1,16 +1,13 @@
-//! Opens the port for members, and says under which address others reach it.
+//! Opens the port for members.
 
-use std::{io::ErrorKind, net::SocketAddr, sync::Arc};
+use std::{io::ErrorKind, sync::Arc};
 
 use lineside_certs::Credentials;
-use lineside_mesh::{BindError, Mesh, MeshConfig, Timing};
+use lineside_mesh::{AddressBook, BindError, Mesh, MeshConfig, Timing};
 
 use crate::{
     authority::ca_worker::CaHandle,
-    cluster::{
-        address::{advertised, dialable},
-        mesh_adapters::MemberPresence,
-    },
+    cluster::mesh_adapters::MemberPresence,
     config::Config,
     error::{FailureKind, MemberError},
     rpc::service::MemberService,
@@ -23,9 +20,10 @@ pub(super) fn listen(
     presence: &Arc<MemberPresence>,
     service: &Arc<MemberService>,
     ca: Option<&CaHandle>,
+    addresses: AddressBook,
 ) -> Result<Mesh, MemberError> {
     let mesh_config =
-        MeshConfig { timing: Timing::of_gossip(), ..MeshConfig::listening(config.member.listen) };
+        MeshConfig { timing: Timing::of_gossip(), addresses, ..MeshConfig::listening(config.member.listen) };
     let mesh = Mesh::bind(mesh_config, credentials.clone(), presence.clone(), service.clone())
         .map_err(|error| not_listening(&error))?;
     if let Some(ca) = ca {
@@ -48,17 +46,6 @@ pub(super) fn not_listening(error: &BindError) -> MemberError {
         _ => (error.to_string(), "choose another address with --listen"),
     };
     MemberError::new(FailureKind::Failed, "cannot listen for members", why, remedy)
-}
-
-/// The address that the others are told; without a network this machine's own, which only it can reach.
-pub(super) fn announced_address(config: &Config, mesh: &Mesh) -> SocketAddr {
-    let bound = mesh.local_addr();
-    advertised(config.member.advertise, bound).unwrap_or_else(|| {
-        tracing::warn!(
-            "no network interface has an address: other machines cannot reach this member, and are told once one has"
-        );
-        dialable(bound)
-    })
 }
 
 #[cfg(test)]

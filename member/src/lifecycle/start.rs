@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use lineside_certs::{Credentials, Identity};
 use lineside_discovery::Opened;
-use lineside_mesh::Mesh;
+use lineside_mesh::{AddressBook, Mesh};
 use lineside_node::{
     LoadCheck, Node,
     runtime::{self, RuntimeLibrary},
@@ -35,7 +35,8 @@ use crate::{
         trust_metrics::TrustMetrics,
     },
     cluster::{
-        address::{AddressFile, advertised},
+        address::{self, AddressFile},
+        address_watch::OwnAddresses,
         clock_skew::ClockSkews,
         local_member::{LocalMember, initial_state},
         mesh_adapters::MemberPresence,
@@ -111,7 +112,8 @@ fn assemble(
     let token = bootstrap.first_token();
     let Bootstrap { identity, origin, clock, authority, problem, seeds } = bootstrap;
     let ca = authority.map(|authority| CaHandle::start(authority, &credentials, config)).transpose()?;
-    let opened = discovery_setup::open(config, &identity, seeds)?;
+    let seeds = [config.member.seeds.as_slice(), &seeds].concat();
+    let opened = discovery_setup::open(config, &identity, seeds.clone())?;
     let state = initial_state(config, roles, &identity, ca.is_some(), opened.epoch());
     let base = Base {
         config,
@@ -139,9 +141,13 @@ fn assemble(
         distribution.as_ref().map(|(_, (server, _))| Arc::clone(server)),
     ));
     drop(service.resources.set(ResourceMeter::new(config.data_dir())));
-    let sockets = base.bind(&service)?;
+    let mut own = OwnAddresses::open(&data_dir::state_directory(config));
+    let sockets = base.bind(&service, own.book())?;
     let (http, grpc) = sockets.gateway.as_ref().map_or((None, None), BoundGateway::addresses);
-    let addresses = AddressFile::new(config, identity.node(), sockets.mesh.local_addr(), http, grpc);
+    let bound =
+        address::Sockets { advertise: config.member.advertise, members: sockets.mesh.local_addr(), http };
+    let reachable = own.begin(&base.local, bound, &seeds);
+    let addresses = AddressFile::new(config, identity.node(), bound, grpc, reachable);
     let mut running = base.join(opened, sockets, service, node, data_dir)?;
     // Commands on this machine find it.
     running.data_dir.publish(&addresses).or_fail(
@@ -160,7 +166,8 @@ fn assemble(
     running.copy_jobs();
     running.share_budgets();
     running.run_stations();
-    running.report(config, (problem, sharing), http, addresses.clone());
+    running.report(problem, sharing);
+    running.follow_addresses(own, bound, addresses.clone());
     let reloader = base.into_reloader(&running);
     running.take_orders(config, orders, reloader, reloads);
     running.follow_settings(pushed);
@@ -221,15 +228,23 @@ impl Base<'_> {
         Ok(Models { distribution: catalog.zip(node.clone()).map(serve), node, check })
     }
 
-    /// Opens the sockets, and notes their addresses in the member's state.
-    fn bind(&self, service: &Arc<MemberService>) -> Result<Sockets, MemberError> {
+    /// Opens the sockets.
+    fn bind(&self, service: &Arc<MemberService>, addresses: &AddressBook) -> Result<Sockets, MemberError> {
         let Self { config, roles, identity, .. } = *self;
         let presence =
             Arc::new(MemberPresence { service: Arc::clone(service), skews: Arc::clone(&self.skews) });
-        let mesh = mesh_setup::listen(config, &self.credentials, &presence, service, self.ca.as_ref())?;
+        let mesh = mesh_setup::listen(
+            config,
+            &self.credentials,
+            &presence,
+            service,
+            self.ca.as_ref(),
+            addresses.clone(),
+        )?;
         let shard = ShardParts {
             credentials: self.credentials.clone(),
             presence,
+            addresses: addresses.clone(),
             service: Arc::clone(service),
             metrics: Arc::clone(&self.metrics),
             policy: Arc::clone(&self.policy),
@@ -240,11 +255,6 @@ impl Base<'_> {
             budgets::open(config, identity, service, &gateway.services);
             jobs::open(config, (identity.cluster(), identity.node()), &gateway.services);
         }
-        let address = mesh_setup::announced_address(config, &mesh);
-        self.local.change(|state| {
-            state.address = address;
-            state.http = gateway.as_ref().and_then(|gateway| advertised(None, gateway.server.address()));
-        });
         Ok(Sockets { mesh, gateway })
     }
 
@@ -262,7 +272,7 @@ impl Base<'_> {
         let (discovery, dials) = discovery_setup::start(opened, &self.local, &mesh, &refusals)?;
         let view = Arc::clone(&discovery.view().borrow());
         let balancer = gateway.as_ref().map(|gateway| Arc::clone(&gateway.balancer));
-        let context = ClusterContext::new(&self.skews, &self.credentials, &discovery, looks);
+        let context = ClusterContext::new(&self.skews, &self.credentials, &discovery, &mesh, looks);
         let cluster_state = ClusterState::new(view, balancer, context);
         drop(service.cluster_state.set(Arc::clone(&cluster_state)));
         let mut running = RunningMember {

@@ -30,6 +30,14 @@ pub(crate) struct Fall {
 }
 
 impl Fall {
+    pub(crate) fn new(baseline: Share) -> Self {
+        Self { baseline, ..Self::default() }
+    }
+
+    pub(crate) const fn baseline(&self) -> Share {
+        self.baseline
+    }
+
     pub(crate) fn add(&mut self, is_nok: bool, now: Instant) {
         if self.alarm_since.is_some_and(|since| is_nok || ALARM_FOR <= now - since) {
             // The baseline has proved wrong. Were it kept, a better line would raise the alarm after every NOK.

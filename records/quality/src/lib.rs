@@ -6,8 +6,9 @@
 //!                                              └─► metrics ─► Prometheus
 //! ```
 //!
-//! It needs no records, keeps nothing on disk and reads no clock. Only `monitor` has locks.
+//! It needs no records, and touches neither a disk nor a clock. Only `monitor` has locks.
 
+mod baseline;
 mod drift;
 mod fall;
 mod metrics;
@@ -22,6 +23,7 @@ mod warning;
 
 use lineside_wire::{ModelVersion, image_check::Cause};
 
+pub use baseline::Baseline;
 pub use monitor::{Quality, StationQuality};
 pub use settings::{AcceptedNok, InvalidAcceptedNok, Settings};
 pub use warning::{Finding, Warning};

@@ -7,6 +7,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, Weak},
+    time::Duration,
 };
 
 use lineside_wire::{ModelName, PartCounts};
@@ -14,7 +15,7 @@ use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use tokio::time::Instant;
 
 use crate::{
-    Finding, Part, Settings, Verdict, Warning,
+    Baseline, Finding, Part, Settings, Verdict, Warning,
     metrics::{self, Snapshot},
     minutes,
     source::Source,
@@ -41,6 +42,8 @@ struct State {
     models: RwLock<BTreeMap<String, Arc<Entry>>>,
     /// Bounded by the settings' limit of stations.
     stations: Mutex<BTreeMap<String, Weak<Entry>>>,
+    /// Stations of the last run that have not started yet.
+    restored: Mutex<Vec<Arc<Entry>>>,
 }
 
 #[derive(Debug)]
@@ -74,7 +77,10 @@ impl Quality {
     /// Starts to follow a station, in place of an earlier one with its name.
     #[must_use]
     pub fn station(&self, name: &str, model: &str) -> StationQuality {
-        let entry = Entry::new(model, Some(name));
+        let mut restored = self.0.restored.lock().unwrap_or_else(PoisonError::into_inner);
+        let at =
+            restored.iter().position(|entry| entry.station.as_deref() == Some(name) && entry.model == model);
+        let entry = at.map_or_else(|| Entry::new(model, Some(name)), |at| restored.swap_remove(at));
         let mut stations = self.0.stations.lock().unwrap_or_else(PoisonError::into_inner);
         stations.retain(|_, entry| entry.strong_count() > 0);
         stations.insert(name.to_owned(), Arc::downgrade(&entry));
@@ -93,6 +99,39 @@ impl Quality {
             warnings.extend(source.findings().map(warning));
         }
         warnings
+    }
+
+    /// What [`Self::restore`] needs after a restart.
+    #[must_use]
+    pub fn baselines(&self, now: Instant) -> Vec<Baseline> {
+        let mut entries = self.entries();
+        let restored = self.0.restored.lock().unwrap_or_else(PoisonError::into_inner);
+        // A station that does not start within its idle time is gone.
+        entries.extend(restored.iter().filter(|entry| !entry.lock().is_idle(now)).cloned());
+        let baseline =
+            |entry: &Arc<Entry>| entry.lock().baseline(entry.model.clone(), entry.station.clone(), now);
+        entries.iter().map(baseline).collect()
+    }
+
+    /// Continues from baselines that were saved `ago`. To be called before the first part.
+    pub fn restore(&self, baselines: Vec<Baseline>, ago: Duration, now: Instant) {
+        let mut models = self.0.models.write().unwrap_or_else(PoisonError::into_inner);
+        let mut stations = self.0.restored.lock().unwrap_or_else(PoisonError::into_inner);
+        for baseline in baselines {
+            let entry = Entry::new(&baseline.model, baseline.station.as_deref());
+            *entry.lock() = Source::restored(baseline, ago, now);
+            if entry.station.is_some() {
+                stations.push(entry);
+            } else {
+                models.insert(entry.model.clone(), entry);
+            }
+        }
+    }
+
+    /// Whether any part was found OK or NOK since then.
+    #[must_use]
+    pub fn has_judged_since(&self, then: Instant) -> bool {
+        self.entries().iter().any(|entry| entry.lock().judged_at >= Some(then))
     }
 
     /// The last hour of each station, and of each model that had parts, those of its stations included.

@@ -4,6 +4,8 @@
 //! below zero. Parts join the baseline only when that sum is back at zero, so a bad run never becomes the usual share.
 //! During an alarm the same test runs the other way round.
 
+use serde::{Deserialize, Serialize};
+
 use crate::share::{EVIDENCE_MIN, Share};
 
 /// Parts that the baseline remembers. It follows a drift that is slower than this.
@@ -27,7 +29,7 @@ const JUMP_ODDS: f64 = 3.0;
 /// The log-likelihood ratio that ends an alarm. Lower than for its start: a wrong end is corrected by the next parts.
 const RECOVERY_EVIDENCE: f64 = 8.0;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Rise {
     baseline: Share,
     /// The parts since `evidence` left zero; during an alarm, the latest parts.

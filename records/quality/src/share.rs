@@ -1,5 +1,7 @@
 //! The NOK share of some parts, with its confidence interval. Pure.
 
+use serde::{Deserialize, Serialize};
+
 /// The log-likelihood ratio from which a change is reported. With independent parts, chance reaches it less than once in
 /// e^20, or 500 million, parts.
 pub(crate) const EVIDENCE_MIN: f64 = 20.0;
@@ -8,7 +10,7 @@ pub(crate) const EVIDENCE_MIN: f64 = 20.0;
 const Z: f64 = 3.0;
 
 /// Counts of parts. They are fractions once old parts have lost weight.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Share {
     parts: f64,
     nok: f64,

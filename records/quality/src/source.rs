@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::{
-    Finding, Part, Verdict, drift::Drift, fall::Fall, metrics::Versions, minutes::Minutes, rise::Rise,
-    silence::Silence,
+    Baseline, Finding, Part, Verdict, drift::Drift, fall::Fall, metrics::Versions, minutes::Minutes,
+    rise::Rise, silence::Silence,
 };
 
 /// Time without a verdict after which a NOK alarm ends. Long, because a line is stopped for its bad parts.
@@ -35,6 +35,18 @@ pub(crate) struct Source {
 }
 
 impl Source {
+    /// Continues from a baseline that was saved `ago`.
+    pub(crate) fn restored(baseline: Baseline, ago: Duration, now: Instant) -> Self {
+        let Baseline { rise, fall, idle_s, .. } = baseline;
+        let idle = Duration::from_secs(idle_s).saturating_add(ago).min(IDLE_TIMEOUT);
+        Self { rise, fall: Fall::new(fall), judged_at: now.checked_sub(idle), ..Self::default() }
+    }
+
+    pub(crate) fn baseline(&self, model: String, station: Option<String>, now: Instant) -> Baseline {
+        let idle_s = self.judged_at.map_or(IDLE_TIMEOUT, |at| now - at).as_secs();
+        Baseline { model, station, rise: self.rise.clone(), fall: self.fall.baseline(), idle_s }
+    }
+
     pub(crate) fn add(&mut self, part: Part, minute: u64, now: Instant) {
         self.minutes.add(part.verdict, minute);
         self.versions.add(part);

@@ -30,6 +30,9 @@ use crate::{
 /// Longest wait for a member that restarts to be as well as before: shorter than it waits to hear so.
 const WELL_WITHIN: Duration = Duration::from_secs(240);
 
+/// How long a push waits for one thing before it says which.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(3);
+
 /// How long a member that is well is told so, until it hears it.
 const KEEP_WITHIN: Duration = Duration::from_secs(30);
 
@@ -235,7 +238,8 @@ async fn restart(
     let before = now.unwrap_or(row);
     push.ask(row.node, SettingsStep::Restart).await.map_err(|error| reason(&error))?;
     progress.stage(format_args!("{name} restarts with the new settings"));
-    until_well(client, before).await?;
+    until_well(client, before, |missing| progress.stage(format_args!("waiting for {name}: {missing}")))
+        .await?;
     let until = Instant::now() + KEEP_WITHIN;
     loop {
         match push.ask(row.node, SettingsStep::Keep).await {
@@ -257,7 +261,13 @@ fn reason(error: &AskError) -> String {
     }
 }
 
-async fn until_well(client: &Client, before: &MemberRow) -> Result<(), String> {
+/// `explain` gets what is missing, whenever that has stayed the same for a while.
+async fn until_well(
+    client: &Client,
+    before: &MemberRow,
+    mut explain: impl FnMut(&str),
+) -> Result<(), String> {
+    let (mut last, mut explain_at) = (String::new(), None);
     let mut until = Instant::now() + WELL_WITHIN;
     loop {
         let missing = match client.members().await {
@@ -277,6 +287,11 @@ async fn until_well(client: &Client, before: &MemberRow) -> Result<(), String> {
         };
         if until <= Instant::now() {
             return Err(missing);
+        }
+        if missing != last {
+            (last, explain_at) = (missing, Some(Instant::now() + EXPLAIN_AFTER));
+        } else if explain_at.take_if(|at| *at <= Instant::now()).is_some() {
+            explain(&last);
         }
         sleep(LOOK_EVERY).await;
     }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use lineside_client::Standing;
+use lineside_client::{Standing, subject};
 use lineside_wire::{MemberRow, ModelInfo, ModelState, NodeId, SettingsStep};
 
 /// Members on their way to new settings, one after the other.
@@ -79,7 +79,9 @@ pub(super) fn is_well(before: &MemberRow, now: Option<&MemberRow>) -> Result<(),
         return Err(format!("it does not serve {} version {}", model.name, model.version));
     }
     let new = state.problems.iter().find(|(about, _)| !old.problems.contains_key(*about));
-    new.map_or(Ok(()), |(_, problem)| Err(problem.clone()))
+    let connecting = state.diagnostics.iter().find(|one| one.about == subject::CONNECTING);
+    let missing = new.map(|(_, problem)| problem).or(connecting.map(|one| &one.message));
+    missing.map_or(Ok(()), |missing| Err(missing.clone()))
 }
 
 #[cfg(test)]

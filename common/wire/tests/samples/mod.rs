@@ -282,6 +282,7 @@ fn members(long: bool) -> MembersResult {
         ejections: long.then(|| ("errors".into(), 3)).into_iter().collect(),
         clock_ahead_ms: long.then_some(-1_500),
         double: long.then(|| "192.168.1.77:7443".parse().unwrap()),
+        tried: long.then(|| "192.168.1.31:7443".parse().unwrap()).into_iter().collect(),
         ..MemberRow::new(PRESS, "192.168.1.31:7443".parse().unwrap(), Standing::Alive)
     };
     MembersResult { cluster: CLUSTER, answered_by: GATE, members: vec![row] }

@@ -1,6 +1,7 @@
 //! Reports what is wrong with a gateway's watched folders and brokers. Pure.
 
-use lineside_brokers::BrokerStatus;
+use lineside_brokers::{BrokerConfig, BrokerStatus};
+use lineside_client::subject;
 use lineside_wire::{Diagnostic, Severity, problem};
 
 /// Longest message, in characters: it can quote a broker or a file name, and travels with the member's state.
@@ -13,6 +14,21 @@ pub(crate) fn first_problem(brokers: &[BrokerStatus]) -> Option<String> {
     Some(match problems.count() {
         0 => first,
         more => format!("{first}, and {more} more (`lineside jobs` lists them)"),
+    })
+}
+
+/// Names the first of the `configured` brokers that has neither a connection nor a problem yet.
+pub(crate) fn connecting(configured: &[BrokerConfig], brokers: &[BrokerStatus]) -> Option<Diagnostic> {
+    let is_decided = |name: &str| {
+        brokers.iter().any(|one| one.name == name && (one.is_connected || one.problem.is_some()))
+    };
+    let broker = configured.iter().find(|broker| !is_decided(&broker.name))?;
+    let message = format!("it is still connecting to {}", broker.name);
+    Some(Diagnostic {
+        severity: Severity::Warning,
+        about: subject::CONNECTING.to_owned(),
+        model: None,
+        message,
     })
 }
 

@@ -150,3 +150,25 @@ fn scores_are_cumulative_buckets_and_labels_are_bounded() {
     (0..2 * MODELS_MAX).for_each(|number| observe(&format!("model-{number}"), 1, 0.5));
     assert_eq!(gateway.quality.recent(gateway.now).len(), MODELS_MAX);
 }
+
+#[test]
+fn a_nok_warning_survives_a_restart_unless_the_line_stood_still_for_long() {
+    let mut before = TestGateway::new();
+    before.now += 7200 * SECOND;
+    let station = before.quality.station("press", "weld");
+    for is_nok in every(50, 1000).chain(every(3, 300)) {
+        station.observe(part(if is_nok { Verdict::Nok } else { Verdict::Ok }), before.now);
+    }
+    before.send(every(50, 1000).chain(every(3, 300)));
+    let is_about_nok = |warning: &String| warning.contains("NOK");
+    let warnings = |gateway: &TestGateway| gateway.warnings().into_iter().filter(is_about_nok).count();
+    assert_eq!(warnings(&before), 2);
+    for (off_s, expected) in [(60, 2), (3600, 0)] {
+        let mut after = TestGateway { now: before.now, ..TestGateway::new() };
+        after.quality.restore(before.quality.baselines(before.now), off_s * SECOND, after.now);
+        let _station = after.quality.station("press", "weld");
+        assert_eq!(warnings(&after), expected);
+        // The baseline stays in any case, so the bad run is not taken as usual.
+        assert!(after.send(every(3, 3000)).last().unwrap().iter().any(is_about_nok));
+    }
+}

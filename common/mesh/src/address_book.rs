@@ -1,0 +1,295 @@
+//! The addresses of members that have several, and which of them works from here. Takes `now`, and opens no socket.
+//!
+//! Every address is a hint: whoever responds there proves its identity by its certificate.
+
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use lineside_wire::{MEMBER_ADDRESSES_MAX, MemberState, NodeId};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::Destination;
+
+/// Most members with addresses, and most with failed dials: twice a full cluster. Beyond it the oldest are forgotten.
+const MEMBERS_MAX: usize = 512;
+
+/// What a process knows of its peers' addresses. Clones share one book, so that all its endpoints learn from each other.
+#[derive(Clone, Debug, Default)]
+pub struct AddressBook(Arc<Mutex<Book>>);
+
+#[derive(Debug, Default)]
+struct Book {
+    own: Option<(NodeId, Vec<SocketAddr>)>,
+    /// Each with the number of its last update.
+    members: BTreeMap<NodeId, (u64, PeerAddresses)>,
+    updates: u64,
+    failures: BTreeMap<NodeId, FailedDial>,
+}
+
+/// The addresses of one member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerAddresses {
+    announced: SocketAddr,
+    /// Its further addresses.
+    #[serde(default)]
+    offered: Vec<SocketAddr>,
+    /// Where its packets came from, with its port: all there is of an earlier release that announces the wrong interface.
+    #[serde(default)]
+    source: Option<SocketAddr>,
+    /// Where it was last reached, if not at the announced address.
+    #[serde(default)]
+    working: Option<SocketAddr>,
+    /// Whether the last test of the announced address failed.
+    #[serde(default)]
+    is_announced_unreachable: bool,
+}
+
+/// A dial that failed at every address, with no greeting since.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedDial {
+    /// The addresses that were tried.
+    pub tried: Vec<SocketAddr>,
+    /// When it ended.
+    pub at: Instant,
+}
+
+impl PeerAddresses {
+    const fn new(announced: SocketAddr) -> Self {
+        Self { announced, offered: Vec::new(), source: None, working: None, is_announced_unreachable: false }
+    }
+
+    fn all(&self) -> impl Iterator<Item = SocketAddr> {
+        let first = [self.working, Some(self.announced), self.source].into_iter().flatten();
+        first.chain(self.offered.iter().copied().take(MEMBER_ADDRESSES_MAX - 1))
+    }
+}
+
+impl AddressBook {
+    /// Sets this member's own addresses. Machines often share one, on their camera networks, and it leads to no peer.
+    pub fn set_own(&self, own: &MemberState) {
+        self.book().own = Some((own.node, own.all_addresses().collect()));
+    }
+
+    /// Takes in the addresses that a member states.
+    pub fn learn(&self, member: &MemberState) {
+        self.book().learn(member);
+    }
+
+    /// Returns the address that works in place of the announced one, if that one does not.
+    #[must_use]
+    pub fn detour(&self, announced: Destination) -> Option<SocketAddr> {
+        let book = self.book();
+        let known = book.get(announced.node).filter(|known| known.announced == announced.address)?;
+        known.working.filter(|_| known.is_announced_unreachable || book.is_own(announced))
+    }
+
+    /// Returns whether a member was last reached at another address than the announced one.
+    #[must_use]
+    pub fn is_reached_elsewhere(&self, node: NodeId) -> bool {
+        self.book().get(node).is_some_and(|known| known.working.is_some())
+    }
+
+    /// Returns the last dial of a member, if it failed.
+    #[must_use]
+    pub fn failure(&self, node: NodeId) -> Option<FailedDial> {
+        self.book().failures.get(&node).cloned()
+    }
+
+    /// Returns what is worth keeping over a restart: the members with more than one address.
+    #[must_use]
+    pub fn export(&self) -> BTreeMap<NodeId, PeerAddresses> {
+        let book = self.book();
+        let members = book.members.iter().map(|(node, (_, known))| (*node, known));
+        let several = members.filter(|(_, known)| known.all().any(|address| address != known.announced));
+        several.map(|(node, known)| (node, known.clone())).collect()
+    }
+
+    /// Takes in what an earlier run exported.
+    pub fn import(&self, members: BTreeMap<NodeId, PeerAddresses>) {
+        self.book().members =
+            members.into_iter().take(MEMBERS_MAX).map(|(n, known)| (n, (0, known))).collect();
+    }
+
+    /// Returns the addresses to dial for a destination, in order. There is at least one.
+    pub(crate) fn candidates(&self, to: Destination) -> Vec<SocketAddr> {
+        let book = self.book();
+        let Some(known) = book.get(to.node) else { return vec![to.address] };
+        // An address that the book lacks is news, such as a hint of a member that has moved.
+        let news = known.all().all(|address| address != to.address).then_some(to.address);
+        let mut candidates = Vec::new();
+        for address in news.into_iter().chain(known.all()) {
+            if !candidates.contains(&address) && !book.is_own(Destination { address, ..to }) {
+                candidates.push(address);
+            }
+        }
+        if candidates.is_empty() { vec![to.address] } else { candidates }
+    }
+
+    /// Takes in a member's greeting. `source` is where it came from, if the member has dialled.
+    pub(crate) fn greeted(&self, member: &MemberState, source: Option<SocketAddr>) {
+        let mut book = self.book();
+        book.failures.remove(&member.node);
+        let known = book.learn(member);
+        if let Some(source) = source {
+            // A gateway's shards dial from ports of their own.
+            let source = SocketAddr::new(source.ip(), member.address.port());
+            known.source = (source != member.address).then_some(source);
+        }
+    }
+
+    /// Notes that a dial reached a member at this address.
+    pub(crate) fn reached(&self, to: Destination) {
+        if let Some((_, known)) = self.book().members.get_mut(&to.node) {
+            known.working = (to.address != known.announced).then_some(to.address);
+            known.is_announced_unreachable &= known.working.is_some();
+        }
+    }
+
+    /// Notes the result of a test of one address. Only that of the announced one changes which is preferred.
+    pub(crate) fn tested(&self, to: Destination, is_reached: bool) {
+        let mut book = self.book();
+        let Some((_, known)) = book.members.get_mut(&to.node) else { return };
+        if known.announced == to.address {
+            known.is_announced_unreachable = !is_reached;
+            known.working = known.working.filter(|_| !is_reached);
+        }
+    }
+
+    /// Notes that a dial failed at all these addresses.
+    pub(crate) fn failed(&self, node: NodeId, tried: Vec<SocketAddr>, now: Instant) {
+        let failures = &mut self.book().failures;
+        failures.insert(node, FailedDial { tried, at: now });
+        // Anybody on the LAN can name members by mDNS.
+        forget_oldest(failures, |failure| failure.at);
+    }
+
+    /// Returns whether a dial would reach this member itself instead of the peer.
+    pub(crate) fn is_own(&self, to: Destination) -> bool {
+        self.book().is_own(to)
+    }
+
+    fn book(&self) -> MutexGuard<'_, Book> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Book {
+    fn get(&self, node: NodeId) -> Option<&PeerAddresses> {
+        self.members.get(&node).map(|(_, known)| known)
+    }
+
+    fn is_own(&self, to: Destination) -> bool {
+        self.own.as_ref().is_some_and(|(node, addresses)| *node != to.node && addresses.contains(&to.address))
+    }
+
+    fn learn(&mut self, member: &MemberState) -> &mut PeerAddresses {
+        forget_oldest(&mut self.members, |(update, _)| *update);
+        self.updates += 1;
+        let new = || PeerAddresses::new(member.address);
+        let (update, known) = self.members.entry(member.node).or_insert_with(|| (0, new()));
+        *update = self.updates;
+        if known.announced != member.address {
+            // It has moved, and what worked before says nothing of its new place.
+            *known = new();
+        }
+        known.offered = member.all_addresses().skip(1).collect();
+        known
+    }
+}
+
+fn forget_oldest<T, Age: Ord>(members: &mut BTreeMap<NodeId, T>, age: impl Fn(&T) -> Age) {
+    if members.len() > MEMBERS_MAX
+        && let Some(oldest) = members.iter().min_by_key(|(_, value)| age(value)).map(|(node, _)| *node)
+    {
+        members.remove(&oldest);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lineside_wire::Role;
+
+    use super::*;
+
+    const PRESS: NodeId = NodeId::from_bytes([1; 16]);
+    const WELD: NodeId = NodeId::from_bytes([2; 16]);
+    const CAMERA: &str = "192.168.10.1:7443";
+    const LAN: &str = "10.0.0.2:7443";
+    const VPN: &str = "10.8.0.2:7443";
+
+    fn at(text: &str) -> SocketAddr {
+        text.parse().unwrap()
+    }
+
+    fn member(node: NodeId, addresses: &[&str]) -> MemberState {
+        let further = addresses[1..].iter().map(|text| at(text)).collect();
+        MemberState { addresses: further, ..MemberState::new(node, Role::Node, at(addresses[0])) }
+    }
+
+    fn weld(address: &str) -> Destination {
+        Destination { node: WELD, address: at(address) }
+    }
+
+    #[test]
+    fn the_address_that_worked_is_dialled_first_until_the_announced_one_works_again() {
+        let book = AddressBook::default();
+        book.learn(&member(WELD, &[LAN, CAMERA, VPN]));
+        assert_eq!(book.candidates(weld(LAN)), [LAN, CAMERA, VPN].map(at));
+
+        book.reached(weld(VPN));
+        assert_eq!(book.candidates(weld(LAN)), [VPN, LAN, CAMERA].map(at));
+        assert_eq!(book.detour(weld(LAN)), None, "the announced address may only have been slower");
+        book.tested(weld(LAN), false);
+        assert_eq!(book.detour(weld(LAN)), Some(at(VPN)));
+
+        book.tested(weld(LAN), true);
+        assert_eq!(book.candidates(weld(LAN)), [LAN, CAMERA, VPN].map(at));
+        assert!(book.detour(weld(LAN)).is_none() && !book.is_reached_elsewhere(WELD));
+    }
+
+    #[test]
+    fn an_earlier_release_that_announces_our_own_camera_address_is_dialled_where_its_packets_came_from() {
+        let book = AddressBook::default();
+        book.set_own(&member(PRESS, &["10.0.0.1:7443", CAMERA]));
+        book.greeted(&member(WELD, &[CAMERA]), Some(at("10.0.0.2:50123")));
+
+        let restarted = AddressBook::default();
+        restarted.set_own(&member(PRESS, &["10.0.0.1:7443", CAMERA]));
+        restarted.import(book.export());
+        assert_eq!(restarted.candidates(weld(CAMERA)), [at(LAN)]);
+        restarted.reached(weld(LAN));
+        assert_eq!(restarted.detour(weld(CAMERA)), Some(at(LAN)));
+        assert_eq!(restarted.candidates(Destination { node: PRESS, address: at(CAMERA) }), [at(CAMERA)]);
+    }
+
+    #[test]
+    fn a_member_that_moved_is_looked_for_at_its_new_address() {
+        let book = AddressBook::default();
+        book.learn(&member(WELD, &[LAN, VPN]));
+        book.reached(weld(VPN));
+        assert_eq!(book.candidates(weld("10.0.0.9:7443")), ["10.0.0.9:7443", VPN, LAN].map(at));
+
+        book.learn(&member(WELD, &["10.0.0.9:7443"]));
+        assert_eq!(book.candidates(weld("10.0.0.9:7443")), [at("10.0.0.9:7443")]);
+        assert!(book.export().is_empty(), "one address is remembered by discovery");
+    }
+
+    #[test]
+    fn a_greeting_ends_a_failure_and_forged_hints_take_bounded_memory() {
+        let book = AddressBook::default();
+        let now = Instant::now();
+        book.failed(WELD, vec![at(LAN)], now);
+        assert_eq!(book.failure(WELD), Some(FailedDial { tried: vec![at(LAN)], at: now }));
+        book.greeted(&member(WELD, &[LAN]), None);
+        assert_eq!(book.failure(WELD), None);
+
+        for n in 0..2 * MEMBERS_MAX as u128 {
+            book.failed(NodeId::from_bytes(n.to_be_bytes()), vec![at(LAN)], now);
+        }
+        assert_eq!(book.book().failures.len(), MEMBERS_MAX);
+    }
+}
