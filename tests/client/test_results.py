@@ -204,7 +204,7 @@ def test_bad_arguments_are_rejected_with_advice(client, connect):
         (lambda: client.infer("add", {"a": np.array([1j])}), "astype"),
         (lambda: client.predict("color", [0]), "a PIL image or a numpy array"),
         (lambda: client.generate("talk", "hi", n=2), "option n"),
-        (lambda: client.submit_job("add", ADDENDS, idempotency_key="1"), "one gateway only"),
+        (lambda: client.submit_job("add", ADDENDS, idempotency_key="ä"), "visible ASCII"),
         (lambda: Tensor.from_list([[1], [1, 2]], "INT8"), "same length"),
         (lambda: Tensor.from_list([300], "INT8"), "does not fit"),
     ]:

@@ -76,7 +76,10 @@ def test_the_field_table_has_every_parameter_of_the_library(client):
     source = (Path(__file__).parents[2] / "gateway/api/src/openai/responses/fields.rs").read_text()
     table = source.split("const RESPONSES_FIELDS")[1].split("\n];")[0]
     parameters = {name for name in inspect.signature(client.responses.create).parameters if not name.startswith("extra_")}
-    assert parameters - {"timeout"} <= set(re.findall(r'Field::\w+\(\s*"(\w+)"', table))
+    assert parameters - {"timeout", "image"} <= set(re.findall(r'Field::\w+\(\s*"(\w+)"', table))
+    # The table that all APIs share has this one.
+    with pytest.raises(openai.BadRequestError, match="image is not supported"):
+        client.responses.create(model=next(iter(SCRIPTED)), input="hi", extra_body={"image": "AAAA"})
 
 
 def test_a_response_has_text_usage_and_the_options_of_its_request(client):

@@ -61,8 +61,7 @@ def field(number, content):
 
 
 def test_each_route_gives_one_record_with_the_image_as_it_came(line, records):
-    # A file in a folder has no part number.
-    images = {route: photo(number) for number, route in enumerate(["query", "header", "form", "json-rpc", "job", None])}
+    images = {route: photo(number) for number, route in enumerate(["query", "header", "form", "json-rpc", "job", "part.png"])}
     line.call(f"{PREDICT}?part=query", images["query"])
     line.post(PREDICT, images["header"], {"X-Lineside-Part": "header"})
     head = b'--cut\r\nContent-Disposition: form-data; name="%s"\r\n\r\n'
@@ -71,7 +70,7 @@ def test_each_route_gives_one_record_with_the_image_as_it_came(line, records):
     params = {"model": "reader", "image": base64.b64encode(images["json-rpc"]).decode(), "part": "json-rpc"}
     line.call("/rpc", {"jsonrpc": "2.0", "id": 1, "method": "predict", "params": params})
     line.post(PREDICT, images["job"], {"X-Lineside-Part": "job", "Prefer": "respond-async"})
-    (line.data_dir.parent / "folder/part.png").write_bytes(images[None])
+    (line.data_dir.parent / "folder/part.png").write_bytes(images["part.png"])
 
     line.wait_until(lambda: images.keys() <= {record["part"] for record in records.all(model="reader")})
     found = [record for record in records.all(model="reader") if record["part"] in images]
