@@ -81,16 +81,18 @@ class Triton(Process):
 
 
 class MlServer(Process):
-    """MLServer with the model `echo`, which declares no inputs."""
+    """MLServer with the model `echo`, which has an input and an output of each of `datatypes`."""
 
-    def __init__(self, home):
+    def __init__(self, home, datatypes):
         super().__init__(home / "mlserver.log")
         self.program, self.home = require(ROOT / "target/mlserver-venv/bin/mlserver"), home
         ports = {f"{name}_port": free_port() for name in ("http", "grpc", "metrics")}
         self.http = f"127.0.0.1:{ports['http_port']}"
         folders = {"metrics_dir": str(home / "metrics"), "environments_dir": str(home / "environments")}
         (home / "settings.json").write_text(json.dumps({"host": "127.0.0.1", "parallel_workers": 0, **ports, **folders}))
-        (home / "model-settings.json").write_text(json.dumps({"name": "echo", "implementation": "echo.Echo"}))
+        tensors = [{"name": name, "datatype": name, "shape": [-1]} for name in datatypes]
+        model = {"name": "echo", "implementation": "echo.Echo", "inputs": tensors, "outputs": tensors}
+        (home / "model-settings.json").write_text(json.dumps(model))
         (home / "echo.py").write_text(MLSERVER_ECHO)
 
     def command_line(self):

@@ -18,7 +18,7 @@ VALUES = {
 
 @pytest.fixture(scope="module")
 def mlserver(tmp_path_factory):
-    with MlServer(tmp_path_factory.mktemp("mlserver")) as server:
+    with MlServer(tmp_path_factory.mktemp("mlserver"), VALUES) as server:
         yield server
 
 
@@ -28,7 +28,8 @@ def test_binary_tensors_reach_it_as_json(edge, mlserver):
     with triton_http.InferenceServerClient(edge.http) as client:
         result = client.infer("remote", inputs)
     assert {name: result.as_numpy(name).tolist() for name in VALUES} == {name: array.tolist() for name, array in VALUES.items()}
-    assert edge.run("upstreams", "--check").returncode == 0
+    checked = edge.run("upstreams", "--check")
+    assert checked.returncode == 0, checked.stdout
 
 
 def test_the_check_fails_for_a_model_that_it_lacks(edge, mlserver):
