@@ -229,11 +229,13 @@ async fn memory_comes_back_when_models_go() {
 async fn a_model_that_never_ends_takes_no_more_than_its_trial() {
     /// Minutes of work for a trial that may take seconds.
     const ENDLESS: &str = "[warmup]\nruns = 1000\nshape = { x = [20000, 784] }\n";
-    // Trials run at a low priority, and that of `add` has the same three seconds.
-    let mut floor = Floor::alone(&["add", "mlp"]).await;
+    let mut floor = Floor::empty(&["add", "mlp"]).await;
+    // Without the short limit first: validation runs have a low priority, and the result for `add` is stored.
+    floor.start_all([Plan::gateway("gateway"), Plan::node("press")]).await;
+    floor.member_mut("press").kill();
     fs::write(floor.models().join("mlp/model.toml"), ENDLESS).unwrap();
-    let press = Plan::node("press").set("node.trial_time_max", "3s");
-    floor.start_all([Plan::gateway("gateway"), press]).await;
+    floor.restart_as("press", |plan| plan.set("node.trial_time_max", "3s")).await;
+    floor.formed().await;
     let mut http = floor.http("gateway");
     let index = http.post("/v2/repository/index", &[], b"").await.unwrap().json();
     let row = |name: &str| index.as_array().unwrap().iter().find(|row| row["name"] == name).unwrap();

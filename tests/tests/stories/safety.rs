@@ -108,16 +108,24 @@ async fn a_model_that_takes_all_memory_and_one_that_never_ends_leave_the_node_se
     let mut floor = Floor::empty(&["add"]).await;
     // 32 GiB come out of a multiplication in the one; the other counts to the largest number there is.
     put(&floor, "hungry");
-    put(&floor, "endless");
-    let press = Plan::node("press").set("node.trial_memory_max", "4GiB").set("node.trial_time_max", "4s");
+    let press = Plan::node("press").set("node.trial_memory_max", "4GiB");
     floor.start_all([Plan::gateway("gateway"), press]).await;
+    serves_without(&floor, "hungry", "node.trial_memory_max").await;
 
-    let model = listed(&floor).await;
-    for (name, words) in [("hungry", "node.trial_memory_max"), ("endless", "did not finish within 4s")] {
-        let model = model(name);
-        assert_eq!(model["state"], "UNAVAILABLE", "{model}");
-        assert!(model["reason"].as_str().is_some_and(|reason| reason.contains(words)), "{model}");
-    }
+    // Only now a short limit: validation runs have a low priority, so a busy machine could fail `add`, whose result is stored.
+    put(&floor, "endless");
+    floor.member_mut("press").kill();
+    floor.restart_as("press", |plan| plan.set("node.trial_time_max", "1s")).await;
+    floor.formed().await;
+    serves_without(&floor, "endless", "did not finish within 1s").await;
+}
+
+/// Asserts that `add` serves, and that the other model is unavailable for this reason.
+async fn serves_without(floor: &Floor, other: &str, reason: &str) {
+    let model = listed(floor).await;
+    let other = model(other);
+    assert_eq!(other["state"], "UNAVAILABLE", "{other}");
+    assert!(other["reason"].as_str().is_some_and(|text| text.contains(reason)), "{other}");
     assert_eq!(model("add")["state"], "READY", "{}", model("add"));
     let mut http = floor.http("gateway");
     assert!(SUM.read(&add_by_http(&mut http, SUM, &[]).await.unwrap()).unwrap().right);
